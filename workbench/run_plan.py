@@ -9,15 +9,17 @@ from workbench.config import RunConfig, to_toml
 from workbench.config.arguments import ConfigLike, resolve_config
 from workbench.config.capabilities import opens_corpus, steps_in_process
 from workbench.config.idle_settings import idle_in
+from workbench.config.learner_lists import check_learner_lists
 from workbench.config.length.budgets import check_length
 from workbench.config.length.conversions import step_tokens
 from workbench.config.length.smallest_budget import check_token_budget
+from workbench.config.real_topology import with_real_topology
 from workbench.config.script_trust import admit_command
 from workbench.config.sync_interval import with_rare_hand_overs
 from workbench.config.validate import check_split
 from workbench.datasets import corpus_of
 from workbench.datasets.prepare import store_data_files
-from workbench.faults.counts import check_fault_counts, needs_counted_tokens
+from workbench.faults.counts import check_fault_counts, count_added_learners, needs_counted_tokens
 from workbench.faults.kinds import NO_FAULTS, FaultPlan
 from workbench.faults.plan import REAL
 from workbench.faults.scenario import FaultPlanLike, build_fault_plan
@@ -135,7 +137,7 @@ def plan_run(
     like: RunConfig | None = None,
     keeps_sync_interval: bool = False,
 ) -> RunPlan:
-    """Decide the faults and the sync interval of a new run; nothing is written or started.
+    """Decide the faults, the topology and the sync interval of a new run; nothing is written or started.
 
     Parameters
     ----------
@@ -181,6 +183,9 @@ def plan_run(
     if clock == REAL or cluster is not None:
         fault_plan += outage_plan
     _check_faults(fault_plan, config)
+    check_learner_lists(config, clock, count_added_learners(fault_plan.faults, config))
+    if clock == REAL:
+        config = with_real_topology(config)
 
     # With a longer interval a killed learner would lose more steps, and a fault at merge N would come at another step.
     if clock == REAL and not fault_plan.faults and not keeps_sync_interval:

@@ -53,6 +53,7 @@ ASKED_FOR = (
     "log",
     "loop",
     "loop_wait",
+    "methods",
     "mirror",
     "orders",
     "pages",

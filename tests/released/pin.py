@@ -14,8 +14,8 @@ import xxhash
 
 import workbench as wb
 from tests.released.comparisons import flat
-from workbench.config import load, to_toml
-from workbench.config.methods import METHODS
+from workbench.config import flatten, load, to_toml
+from workbench.config.methods import METHODS, join_earlier, resolved
 from workbench.training.devices.environment import fingerprint
 
 PINNED = Path(__file__).with_name("pinned.json.xz")
@@ -62,6 +62,17 @@ def train(method, folder, changes=None):
     return folder / "run"
 
 
+def list_earlier_settings(method):
+    """Return what a method's first release had in place of today's settings."""
+    return resolved(join_earlier(METHODS[method]), flatten(load(**SETTINGS))) | {
+        "topology": find_earlier_topology(method)
+    }
+
+
+def find_earlier_topology(method):
+    return "star" if METHODS[method].all_reduces else METHODS[method].values["topology"]
+
+
 def final_weights(run):
     return flat(wb.load_weights(run).params)
 
@@ -88,7 +99,7 @@ def pin():
         pinned["configs"][method] = {preset: config_text(preset, method) for preset in wb.presets()}
         variants = {"digests": None}
         if METHODS[method].earlier:
-            variants["earlier"] = METHODS[method].earlier
+            variants["earlier"] = list_earlier_settings(method)
         for table, changes in variants.items():
             with tempfile.TemporaryDirectory() as folder:
                 run = train(method, Path(folder), changes)

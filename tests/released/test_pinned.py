@@ -56,4 +56,4 @@ def test_a_method_under_faults_keeps_its_schedule_and_weights(method, tmp_path):
 
 @pytest.mark.parametrize("method", PINNED["earlier"])
 def test_the_settings_of_an_earlier_release_give_its_schedule_and_weights(method, tmp_path):
-    assert_as_pinned(pin.train(method, tmp_path, METHODS[method].earlier), "earlier", method)
+    assert_as_pinned(pin.train(method, tmp_path, pin.list_earlier_settings(method)), "earlier", method)

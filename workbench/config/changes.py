@@ -15,6 +15,7 @@ from copy import replace
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from workbench.config.baselines import adapt_baseline
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
@@ -109,7 +110,10 @@ class ConfigDraft(NamedTuple):
         defaults = _adapt_defaults(values, method, completed)
         values |= {key: defaults[key] for key in defaults.keys() - given - derived.keys()}
 
-        if current_method(values, method).name == DATA_PARALLEL:
+        chosen = current_method(values, method)
+        adapted = adapt_baseline(self.values, values, chosen)
+        values |= {key: adapted[key] for key in adapted.keys() - completed.keys()}
+        if chosen.name == DATA_PARALLEL:
             given = _record_sync_interval(given, changes)
         return ConfigDraft(values, method, given)
 

@@ -65,7 +65,7 @@ def batch_unit(values: Mapping[str, Any]) -> int:
 def check_combinations(values: Mapping[str, Any], learners: int) -> None:
     """Raise `ConfigError` for the first conflict among some settings, by dotted key."""
     if values["topology"] != STAR:
-        _check_topology(values)
+        check_topology(values)
     if values["trigger"] != ALWAYS:
         require(values, "trigger", _TRIGGERED)
     if values["work"] != FIXED and not read_part(values["work"]).digest:  # a custom one is judged by what it returns
@@ -75,7 +75,8 @@ def check_combinations(values: Mapping[str, Any], learners: int) -> None:
             method.check(values, learners)
 
 
-def _check_topology(values: Mapping[str, Any]) -> None:
+def check_topology(values: Mapping[str, Any]) -> None:
+    """Raise `ConfigError` for the first setting that rules out a topology other than the star."""
     topology = values["topology"]
     require(values, "topology", _PEERS)
     if values["max_staleness"] and values["lead"] is None:

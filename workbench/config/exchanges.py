@@ -41,6 +41,11 @@ def count_ring_learners(values: Mapping[str, Any]) -> int:
     return 0
 
 
+def has_free_merges(values: Mapping[str, Any]) -> bool:
+    """Return whether learners all-reduce their grads. The optimiser's step is then a part of their own steps."""
+    return values.get("topology") == RING and values.get("inner.payload") == "gradient"
+
+
 def name_topology(values: Mapping[str, Any]) -> str:
     """Return the topology whose costs a run with these settings pays, without its options.
 

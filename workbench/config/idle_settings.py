@@ -8,6 +8,7 @@ from workbench.config.custom_limits import find_ignoring_part
 from workbench.config.declaration import holds
 from workbench.config.differences import diff, starting_point
 from workbench.config.examples import SPLIT_KEY, names_examples, names_split
+from workbench.config.exchanges import has_free_merges
 from workbench.config.given_keys import given_keys
 from workbench.config.inner_optimizers import has_own_learning_rate
 from workbench.config.keys import SETTINGS, flatten
@@ -55,6 +56,8 @@ def idle_beside(key: str, values: Mapping[str, Any], clock: str) -> str:
         return "inner.payload = gradient"
     if key in SYNCER_COSTS and is_joint(values):
         return "method = data_parallel"
+    if key == "virtual.merge_s" and has_free_merges(values):
+        return "grads that are all-reduced in a ring"
     if key == "inner.learning_rate" and read_part(values["inner.lr_schedule"]).digest:
         return "a custom inner.lr_schedule"
     if key == "data.holdout_every" and names_split(values.get(SPLIT_KEY, "")):

@@ -18,6 +18,7 @@ from workbench.config.methods import (
     layers_of,
     method_keys,
     method_of,
+    values_for,
 )
 from workbench.config.presets import PRESETS
 from workbench.config.schema import RunConfig
@@ -108,7 +109,8 @@ class ConfigSources:
 
         if METHOD in self._typed and METHOD not in file and not self._described:
             method = METHODS[name]
-            overriding = [key for key in method.usual if key in file and file[key] == values[key] != method.values[key]]
+            plain = values_for(method, config.learners)
+            overriding = [key for key in method.usual if key in file and file[key] == values[key] != plain[key]]
             if overriding:
                 yield f"{self._toml} overrides values of method {name}: {_list_values(overriding, values)}"
 

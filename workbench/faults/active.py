@@ -365,6 +365,10 @@ class ActiveFaults:
             delay_ns += max(0, fault.delay_ns + int(jitter_share * fault.jitter_ns))
         return delay_ns
 
+    def sum_delays_ns(self, learner: int) -> int:
+        """Return the mean of `draw_delay_ns`."""
+        return sum(fault.delay_ns for fault in self.select(learner, DELAY))
+
     def bytes_per_s(self, learner: int) -> float:
         """Return the bandwidth to which faults limit a learner's fragments; 0 if there is no limit."""
         return min((fault.bytes_per_s for fault in self.select(learner, SPEED)), default=0.0)

@@ -38,8 +38,7 @@ def check_fault_counts(faults: Sequence[Fault], config: RunConfig, run_s: float 
     advice = "" if all(fault.times for fault in repeated) else "give times, or a larger every_s"
     check_total("repetitions of faults", repetitions, REPEATED_FAULTS_MAX, key="times", advice=advice)
 
-    added = sum(_count_injections(fault, run_ns) for fault in faults if fault.kind == "add")
-    check_added_learners(added, config, key="faults")
+    check_added_learners(count_added_learners(faults, config, run_s), config, key="faults")
 
     faults_by_learner: dict[int, list[Fault]] = defaultdict(list)
     for fault in faults:
@@ -61,6 +60,11 @@ def check_concurrent_faults(learner: int, count: int, advice: str) -> None:
         The remedy, for the error's message.
     """
     check_total(f"faults would act on L{learner} at once", count, CONCURRENT_FAULTS_MAX, key="faults", advice=advice)
+
+
+def count_added_learners(faults: Sequence[Fault], config: RunConfig, run_s: float | None = None) -> int:
+    """Return how many learners some faults add. The arguments are those of `check_fault_counts`."""
+    return sum(_count_injections(fault, _estimate_run_ns(config, run_s)) for fault in faults if fault.kind == "add")
 
 
 def check_added_learners(added: float, config: RunConfig, key: str) -> None:

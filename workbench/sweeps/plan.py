@@ -86,7 +86,8 @@ class SweepPlan(NamedTuple):
     study : str
         Name of one of the paper's studies, such as ``paper/failures``; empty for any other sweep.
     released : SweepPlan or None
-        The plan that earlier releases made for the same spec. It serves only to read what those have stored.
+        The plan that earlier releases made for the same spec. It serves only to read what those have stored, and may
+        have a ``released`` plan of its own.
     """
 
     axes: list[SweepAxis]
@@ -173,7 +174,7 @@ class SweepPlan(NamedTuple):
         Nothing is trained. If inputs of the stored runs have changed, the attribute `OUTDATED_BY` names them.
         """
         runs, tuned = self._read_runs(out)
-        if released := self._differing_released_plan():
+        for released in self._list_released_plans():
             released_runs, released_tuned = released._read_runs(out)
             if _count_ended(released_runs) > _count_ended(runs):
                 runs = released_runs
@@ -200,19 +201,19 @@ class SweepPlan(NamedTuple):
         if any(cell.config.data.path == str(folder) for cell in self.cells):
             write_corpus(DICTIONARY, folder)
 
-    def _differing_released_plan(self) -> SweepPlan | None:
+    def _list_released_plans(self) -> list[SweepPlan]:
+        """Return the plans of earlier releases that differ from the next one's, the newest first."""
         released = self.released
-        if released is None or (released.cells, released.searches) == (self.cells, self.searches):
-            return None
-        return released
+        if released is None:
+            return []
+        if (released.cells, released.searches) == (self.cells, self.searches):
+            return released._list_released_plans()
+        return [released, *released._list_released_plans()]
 
     def _find_replaced_cells(self, out: Path) -> list[SweepCell]:
         """Return the runs that an earlier release has stored in ``out`` for this sweep, if it planned other ones."""
-        released = self._differing_released_plan()
-        if released is None:
-            return []
-        runs, _tuned = released._read_runs(out)
-        return [cell for cell, (_run_spec, result) in runs.items() if result is not None]
+        stored_runs = (released._read_runs(out)[0] for released in self._list_released_plans())
+        return [cell for runs in stored_runs for cell, (_run_spec, result) in runs.items() if result is not None]
 
     def _read_runs(self, out: Path) -> tuple[TrainedCells, dict[Side, TuningResult] | None]:
         """Return the stored runs with the values that the searches found, and those; None until they have ended."""

@@ -9,11 +9,17 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from workbench.config import RunConfig, flatten
+from workbench.config.baselines import has_default_ring
 from workbench.config.capabilities import follows_batch_size
 from workbench.config.custom_limits import CUSTOM_MODEL, DATA_FUNCTION, EXAMPLES, find_ignoring_part
+from workbench.config.given_keys import given_keys
 from workbench.config.keys import SETTINGS, value_of
+from workbench.config.learner_lists import check_learner_lists
+from workbench.config.methods import current_method
+from workbench.config.requirements import STAR
 from workbench.errors import ConfigError
 from workbench.faults.chaos import parse_chaos_spec
+from workbench.faults.counts import count_added_learners
 from workbench.faults.kinds import Fault
 from workbench.faults.scenario import build_fault_plan
 from workbench.faults.tables import check_injectable
@@ -43,8 +49,23 @@ def check_cells(cells: Sequence[SweepCell], axes: Sequence[SweepAxis], arms: Ite
     _check_global_batch([cell.config for cell in combinations if cell.conditions.keep_global_batch])
     for key in _list_varied_keys(axes, arms):
         _check_varied_key(key, [cell.config for cell in combinations])
+    _check_topologies([cell.config for cell in combinations])
     for cell in combinations:
         _check_faults(cell)
+
+
+def _check_topologies(configs: Sequence[RunConfig]) -> None:
+    """Refuse a method that has its ring in only some runs, since that would pass for the effect of another setting."""
+    stars = {config.method for config in configs if config.topology == STAR and "topology" not in given_keys(config)}
+    for config in configs:
+        values = flatten(config)
+        if config.method in stars and has_default_ring(values, current_method(values, config.chosen_method)):
+            raise ConfigError(
+                f"{config.method} all-reduces in a ring, but some of its runs have a setting that needs a syncer; "
+                "give topology=star, so that all of them pay for the same exchange",
+                code="conflict",
+                key="topology",
+            )
 
 
 def _check_global_batch(configs: Sequence[RunConfig]) -> None:
@@ -93,8 +114,12 @@ def _differs_within_part(key: str, configs: Sequence[RunConfig], part_key: str) 
 
 
 def _check_faults(cell: SweepCell) -> None:
+    added = round(cell.conditions.scavenged * cell.config.learners)
     if cell.conditions.faults:
-        check_injectable(build_fault_plan(cell.conditions.fault_tables, cell.config).faults, cell.config)
+        faults = build_fault_plan(cell.conditions.fault_tables, cell.config).faults
+        check_injectable(faults, cell.config)
+        added += count_added_learners(faults, cell.config)
+    check_learner_lists(cell.config, "virtual", added)
     if cell.chaos:
         _numbers, kinds = parse_chaos_spec(cell.chaos)
         check_injectable([Fault(kind, 0) for kind in kinds], cell.config)

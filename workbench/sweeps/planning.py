@@ -24,11 +24,11 @@ from workbench.config.typed_settings import SCRIPT, TYPED
 from workbench.errors import ConfigError
 from workbench.sweeps.along import MODEL_SIZE, AlongSpec, read_points
 from workbench.sweeps.arms import ArmsSpec, chosen_arms, split_conditions
-from workbench.sweeps.baselines import with_all_reduce
 from workbench.sweeps.evaluation_points import align_evaluations
 from workbench.sweeps.paper.catalog import adapt_study, is_study, study_spec
 from workbench.sweeps.parity import check_margin
 from workbench.sweeps.plan import SweepPlan
+from workbench.sweeps.released_methods import with_released_methods
 from workbench.sweeps.spec import SweepSpec, read_sweep
 from workbench.sweeps.training import (
     SweepAxis,
@@ -119,8 +119,10 @@ def plan_sweep(
         spec = spec._replace(tune=used_keys(spec.tune, cells))
     released = None
     with suppress(ConfigError):  # then no earlier release has stored this sweep
-        released = _complete_plan(SweepPlan(axes, seed_list, cells, spec=spec, study=study), as_released=True)
-    cells = with_all_reduce(cells)
+        oldest = SweepPlan(axes, seed_list, with_released_methods(cells, has_rings=False), spec=spec, study=study)
+        released = _complete_plan(oldest, as_released=True)
+    if (released_cells := with_released_methods(cells, has_rings=True)) != cells:
+        released = _complete_plan(SweepPlan(axes, seed_list, released_cells, spec=spec, study=study, released=released))
     return _complete_plan(SweepPlan(axes, seed_list, cells, spec=spec, study=study, released=released))
 
 

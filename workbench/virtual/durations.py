@@ -11,10 +11,11 @@ from typing import Any
 
 from workbench.algorithms import rng
 from workbench.config import RunConfig, VirtualConfig, flatten
-from workbench.config.exchanges import all_reduce_copies, all_reduce_hops
+from workbench.config.exchanges import all_reduce_copies, all_reduce_hops, has_free_merges
 from workbench.config.idle_settings import SYNCER_COSTS
 from workbench.config.methods import is_joint
 from workbench.protocol.settings import SECOND
+from workbench.virtual.ring import sum_longest_chain_ns
 from workbench.virtual.step_traces import ANY_LEARNER, read_trace
 
 COMMIT_NS = 100_000
@@ -34,6 +35,13 @@ def sending_ns(nbytes: int, bytes_per_s: float) -> int:
     if not bytes_per_s:
         return 0
     return int(nbytes / bytes_per_s * SECOND)
+
+
+def read_far_ns(config: VirtualConfig, learner: int) -> int:
+    """Return a learner's ``virtual.far_s`` [ns]."""
+    if learner < len(config.far_s):
+        return int(config.far_s[learner] * SECOND)
+    return 0
 
 
 class Durations:
@@ -124,6 +132,10 @@ class Durations:
         """Return the one-way delay of an event other than a message, such as a socket that closes."""
         return 0
 
+    def far_ns(self, learner: int) -> int:
+        """Return the part of `message_ns` that a learner's link adds to the delay that all links have."""
+        return 0
+
     def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
         """Return the one-way delay of a message from or to a learner."""
         return self.delay_ns(count)
@@ -201,12 +213,11 @@ class ConfiguredDurations(Durations):
         delay_s = config.delay_s * (1.0 + config.delay_jitter * noise)
         return int(max(delay_s, 0.1 * config.delay_s) * SECOND)
 
+    def far_ns(self, learner: int) -> int:
+        return read_far_ns(self.config, learner)
+
     def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
-        delay_ns = self.delay_ns(count)
-        far_s = self.config.far_s  # by learner, the delay that its link adds
-        if learner < len(far_s):
-            delay_ns += int(far_s[learner] * SECOND)
-        return delay_ns
+        return self.delay_ns(count) + self.far_ns(learner)
 
     def merge_ns(self, fragment: int, round_: int) -> int:
         return int(self.config.merge_s * SECOND)
@@ -226,9 +237,11 @@ class JointDurations(ConfiguredDurations):
 
     def all_reduce_ns(self, learners: int, nbytes: int) -> int:
         links = self._links
-        hop_s = links.delay_s + max(links.far_s[:learners], default=0.0)  # each hop waits for the farthest link
+        chain_ns = sum_longest_chain_ns([read_far_ns(links, learner) for learner in range(learners)])
         sent_bytes = round(all_reduce_copies(learners) * nbytes)
-        return all_reduce_hops(learners) * int(hop_s * SECOND) + sending_ns(sent_bytes, links.bandwidth)
+        return (
+            all_reduce_hops(learners) * int(links.delay_s * SECOND) + chain_ns + sending_ns(sent_bytes, links.bandwidth)
+        )
 
 
 def build_configured_durations(config: RunConfig, run_seed: int | None = None) -> ConfiguredDurations:
@@ -236,6 +249,9 @@ def build_configured_durations(config: RunConfig, run_seed: int | None = None) -
     if run_seed is None:
         run_seed = config.seed
     seed = rng.sub_seed(run_seed, "virtual", "steps")
-    if is_joint(flatten(config)):  # data parallel
+    values = flatten(config)
+    if is_joint(values):  # data parallel
         return JointDurations(config.virtual, seed)
+    if has_free_merges(values):
+        return ConfiguredDurations(replace(config.virtual, merge_s=0.0), seed, commit_ns=0)
     return ConfiguredDurations(config.virtual, seed)

@@ -7,7 +7,9 @@ the UPDATE takes the time of their whole exchange, and the other messages take n
 from typing import TYPE_CHECKING, Any
 
 from workbench.config.combinations import ALWAYS, STAR
+from workbench.config.requirements import RING
 from workbench.protocol.messages import Fragment, PeerState, StateCopy, Update
+from workbench.virtual.ring import find_detour_ns
 
 if TYPE_CHECKING:
     from workbench.virtual.world import World
@@ -24,6 +26,26 @@ def count_hops(world: World, message: Any) -> int:
     if isinstance(message, Fragment):  # its time is in that of the UPDATE
         return 0
     return count_control_hops(world.fixed.trigger)
+
+
+def time_detour(world: World, connection: int, message: Any) -> int:
+    """Return what the links of a ring's other learners add to the hops of an UPDATE on a connection [ns].
+
+    The ring is that of the merge's contributors. The result is 0 for any other message or topology.
+    """
+    is_exchange = isinstance(message, Update) and message.link_bytes is not None
+    if not is_exchange or world.fixed.topology != RING or not _follows_cost_model(world):
+        return 0
+
+    far_ns = {}
+    for learner, member in world.syncer.machine.state.members.items():
+        version, _sent = member.link_bytes.get(message.fragment, (None, None))
+        if version == message.version:
+            far_ns[learner] = world.durations.far_ns(learner) + world.network.active_faults.sum_delays_ns(learner)
+    link = world.network.connections.get(connection)
+    if link is None or link.learner not in far_ns:
+        return 0
+    return find_detour_ns(far_ns, link.learner)
 
 
 def count_control_hops(trigger: str) -> int:

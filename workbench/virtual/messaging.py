@@ -22,7 +22,7 @@ from workbench.protocol.messages import BULK, Fragment, PeerState, StateCopy, Up
 from workbench.protocol.records import Record
 from workbench.virtual.background import Arrival, report_flow, send_in_background
 from workbench.virtual.direct_states import DirectFetch
-from workbench.virtual.exchanges import count_hops
+from workbench.virtual.exchanges import count_hops, time_detour
 from workbench.virtual.processes import VirtualLearner, VirtualSyncer
 
 if TYPE_CHECKING:
@@ -136,7 +136,10 @@ def _transmit(world: World, action: Send, direction: int, nbytes: int, arrive: A
         return
 
     hops = count_hops(world, message)
-    arrival_ns = world.network.queue_message(world.now, number, direction, action.channel, nbytes, message, hops)
+    detour_ns = time_detour(world, number, message)
+    arrival_ns = world.network.queue_message(
+        world.now, number, direction, action.channel, nbytes, message, hops, detour_ns
+    )
     if arrival_ns < 0:  # it is lost
         world.release_payload(message)
         return

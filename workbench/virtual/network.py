@@ -121,7 +121,15 @@ class Network:
         return self.durations.delay_ns(self.message_count)
 
     def queue_message(
-        self, now: int, number: int, direction: int, channel: int, nbytes: int, message: Any = None, hops: int = 1
+        self,
+        now: int,
+        number: int,
+        direction: int,
+        channel: int,
+        nbytes: int,
+        message: Any = None,
+        hops: int = 1,
+        detour_ns: int = 0,
     ) -> int:
         """Queue a message on its channel, and return when it arrives.
 
@@ -141,6 +149,8 @@ class Network:
             The message itself, by which recorded durations look up its delay.
         hops : int
             Number of one-way delays that it takes. With 0 it takes no time at all.
+        detour_ns : int
+            Time that other links add to these delays, or that they save [ns].
 
         Returns
         -------
@@ -154,7 +164,7 @@ class Network:
         if not hops:
             return connection.reserve_arrival(direction, channel, now)
         last_byte_ns = self.occupy(now, connection, direction, channel, nbytes)
-        return connection.reserve_arrival(direction, channel, max(now, last_byte_ns + delay_ns))
+        return connection.reserve_arrival(direction, channel, max(now, last_byte_ns + delay_ns + detour_ns))
 
     def draw_delay_ns(self, number: int, direction: int, message: Any, hops: int = 1) -> int | None:
         """Return the time from a message's last byte to its arrival [ns]; None if it is lost.

@@ -17,7 +17,6 @@ from workbench.analysis.run_sets.records import MISSING
 from workbench.analysis.run_sets.sweep_files import CHAOS
 from workbench.analysis.run_sets.task_scores import RESOLUTION
 from workbench.analysis.statistics import ConfidenceInterval
-from workbench.config.exchanges import all_reduces_in_practice
 from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.learning_rates import LEARNING_RATES
 from workbench.config.methods import METHODS
@@ -153,8 +152,6 @@ def _list_accompanying_keys(sides: SideTables, key: str) -> set[str]:
         for method in sides:
             if method in METHODS:
                 keys.update(METHODS[method].values)
-            if all_reduces_in_practice(method):
-                keys.add("topology")
         if "data_parallel" in sides:  # its one process has the batches of all learners
             keys.update(("data.streams", "inner.batch_size", "inner.batch_sizes", "inner.meshes", BATCH_SCALE))
     return keys

@@ -14,6 +14,7 @@ from workbench.config.exchanges import all_reduce_copies, count_ring_learners, n
 from workbench.config.idle_settings import idle_beside
 from workbench.config.keys import SETTINGS
 from workbench.config.sizes import PARAM_BYTES
+from workbench.host.cores import DATA, parse_mesh
 from workbench.protocol.details import changed_values
 from workbench.protocol.records import DECLINED, Kind
 from workbench.protocol.traffic import Traffic
@@ -71,10 +72,24 @@ def link_bytes(tables: Tables) -> tuple[Array, Array]:
     """
     if learners := count_ring_learners(flatten(tables.config)):
         step_events = tables["steps"]["event"]
-        step_bytes = round(learners * all_reduce_copies(learners) * PARAM_BYTES * int(np.sum(tables.sizes)))
+        copies = learners * all_reduce_copies(learners)
+        if _gathers_params(tables):
+            copies += learners - 1
+        step_bytes = round(copies * PARAM_BYTES * int(np.sum(tables.sizes)))
         return step_events, np.full(len(step_events), step_bytes, np.int64)
     events, by_learner = _by_event(tables, Kind.MERGED, "link_bytes")
     return events, np.array([np.sum(sent) for sent in by_learner], np.int64)
+
+
+def _gathers_params(tables: Tables) -> bool:
+    """Return whether data parallel ran as a standalone learner on several CPU devices, as it does over hosts.
+
+    Each updates a shard of the params, and they all-gather these. On CPUs XLA makes no reduce-scatter, so that comes on
+    top of a whole all-reduce of the grads.
+    """
+    _events, fingerprints = _by_event(tables, Kind.LEARNER_JOINED, "fingerprint")
+    meshes = [fingerprint.get("mesh", "") for fingerprint in fingerprints if fingerprint.get("device_kind") == "cpu"]
+    return any(parse_mesh(mesh).get(DATA, 1) > 1 for mesh in meshes)
 
 
 def bytes_sent(tables: Tables) -> int:

@@ -2,13 +2,23 @@
 
 A new file is a new method. Files with a leading underscore are shared: `_base` has the `Method` type and common
 settings, `_catalog` scans the folder, `_switch` changes a configuration's method, `_stored` writes it to TOML, `_infer`
-recognises the method of a configuration that stores none, and `_layers` decides which values of a file it replaces.
+recognises the method of a configuration that stores none, `_layers` decides which values of a file it replaces, and
+`_following` adapts its values to the number of learners.
 """
 
 from workbench.config.keys import METHOD
 from workbench.config.length.conversions import merges_per_fragment
-from workbench.config.methods._base import COORDINATION, Fidelity, Method, SameAs
-from workbench.config.methods._catalog import METHODS, SYNONYMS, method_keys, method_name, resolved
+from workbench.config.methods._base import COORDINATION, WAIT_FOR_ALL, Fidelity, Method, SameAs
+from workbench.config.methods._catalog import (
+    METHODS,
+    SYNONYMS,
+    join_earlier,
+    method_keys,
+    method_name,
+    resolved,
+    values_for,
+)
+from workbench.config.methods._following import follow_learners, is_users
 from workbench.config.methods._infer import method_of
 from workbench.config.methods._layers import (
     SettingLayers,
@@ -36,6 +46,7 @@ __all__ = [
     "METHOD",
     "METHODS",
     "SYNONYMS",
+    "WAIT_FOR_ALL",
     "Fidelity",
     "Method",
     "SameAs",
@@ -48,9 +59,12 @@ __all__ = [
     "convert_preset_rounds",
     "current_method",
     "described_settings",
+    "follow_learners",
     "is_joint",
     "is_stored_key",
+    "is_users",
     "is_whole",
+    "join_earlier",
     "joint_settings",
     "layers_of",
     "merges_per_fragment",
@@ -60,5 +74,6 @@ __all__ = [
     "resolved",
     "split_chosen_method",
     "user_count",
+    "values_for",
     "without_method",
 ]

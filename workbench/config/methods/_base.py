@@ -1,5 +1,6 @@
 """The `Method` type, and groups of settings that several methods share."""
 
+import math
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -7,6 +8,13 @@ from typing import Any, NamedTuple
 
 class SameAs(str):
     """Reference to another key: the setting has that key's value, also after a change."""
+
+
+class ByLearners(NamedTuple):
+    """Default that is a function of the number of learners, M."""
+
+    formula: str  # for the manual
+    compute: Callable[[int], Any]
 
 
 class Fidelity(NamedTuple):
@@ -42,10 +50,15 @@ class Method(NamedTuple):
         called for every configuration, since those parts can be chosen without the method.
     emulation_label : callable or None
         ``emulation_label(values)`` says what the method's parts emulate in a run; "" if the run does not use them.
-    earlier : mapping
-        Settings that earlier releases had in place of some ``values``. A run that stored them is of this method too.
+    by_learners : mapping
+        Settings and options of parts that follow the number of learners until the user gives them, by key. ``values``
+        has them for four learners.
+    earlier : tuple of mapping
+        Settings that earlier releases had in place of some ``values``. The newest come first, and each release also had
+        those before it in the tuple. A run that stored them is of this method too.
     all_reduces : bool
-        Whether its published implementations average by an all-reduce. As a baseline in a sweep it then pays a ring.
+        Whether its published implementations average by an all-reduce. Its topology is then a ring, which gives way to
+        a star where only a syncer can work (`workbench.config.baselines`).
     """
 
     about: str
@@ -56,8 +69,14 @@ class Method(NamedTuple):
     fidelity: Fidelity | None = None
     check: Callable[[Mapping[str, Any], int], None] | None = None
     emulation_label: Callable[[Mapping[str, Any]], str] | None = None
-    earlier: Mapping[str, Any] = MappingProxyType({})
+    by_learners: Mapping[str, ByLearners] = MappingProxyType({})
+    earlier: tuple[Mapping[str, Any], ...] = ()
     all_reduces: bool = False
+
+
+def shrink_beyond_four(value: float) -> ByLearners:
+    """Return a learning rate that is ``value`` for up to four learners, and falls with the root of their number."""
+    return ByLearners(f"{value:g} min(1, 2 / sqrt(M))", lambda learners: value * min(1.0, 2 / math.sqrt(learners)))
 
 
 type Settings = Mapping[str, Any]
@@ -65,16 +84,19 @@ type Settings = Mapping[str, Any]
 COORDINATION: Settings = {"topology": "star", "trigger": "always", "work": "fixed", "inner.gradient_delay": 0}
 """Settings of every method that names no others."""
 
-WAIT_FOR_ALL: Settings = {"quorum": SameAs("learners"), "grace": "none"}
+ANY_ELIGIBILITY: Settings = {"eligibility": SameAs("eligibility")}
+"""For `Method.earlier`: the method left it to the user."""
+WAIT_FOR_ALL: Settings = {"quorum": SameAs("learners"), "grace": "none", **ANY_ELIGIBILITY}
+"""For `Method.earlier`: the synchronous methods also waited for dead learners."""
 WAIT_FOR_SURVIVORS: Settings = {"quorum": 1, "grace": "all", "eligibility": "step"}
 UNIFORM_MEAN: Settings = {"inner.payload": "params", "merge": "mean", "weights": "uniform"}
 AVERAGE_PARAMS: Settings = {**UNIFORM_MEAN, "outer": "sgd", "outer_learning_rate": 1.0}
 BLOCKING: Settings = {"overlap": 0, "lead": 0, "fold": "overwrite", "fold_at": "receipt", "pace": "steps"}
 EVERY_STEP: Settings = {"quorum": 1, "grace": "all", "sync_interval": 1, "fragments": 1, **BLOCKING}
 
-LOCAL_SGD: Settings = {**WAIT_FOR_ALL, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING}
-DILOCO: Settings = {**WAIT_FOR_ALL, "fragments": 1, **UNIFORM_MEAN, "outer": "nesterov", **BLOCKING}
-GOSSIP: Settings = {**DILOCO, **WAIT_FOR_SURVIVORS, "codec": "f32", "correct": "none", "anchor": "current"}
+LOCAL_SGD: Settings = {**WAIT_FOR_SURVIVORS, "fragments": 1, **AVERAGE_PARAMS, **BLOCKING}
+DILOCO: Settings = {**WAIT_FOR_SURVIVORS, "fragments": 1, **UNIFORM_MEAN, "outer": "nesterov", **BLOCKING}
+GOSSIP: Settings = {**DILOCO, "codec": "f32", "correct": "none", "anchor": "current"}
 ASYNCHRONOUS: Settings = {
     **UNIFORM_MEAN,
     "pace": "arrivals",
@@ -87,6 +109,10 @@ ASYNCHRONOUS: Settings = {
     "correct": "none",
     "dynamic_steps": False,
 }
+STALENESS_BY_LEARNERS: Mapping[str, ByLearners] = {
+    "max_staleness": ByLearners("16 M, from 64 to 1024", lambda learners: min(max(16 * learners, 64), 1024))
+}
+"""Staleness is about M if each arrival is merged, so this admits a learner that is 16 times as slow as the others."""
 DISCOUNT_BY_AGE: Settings = {"weights": "discounted(of='uniform', power=0.5)", "outer": "sgd"}
 LAYERWISE: Settings = {
     **EVERY_STEP,

@@ -6,8 +6,9 @@ from importlib import import_module  # noqa: TID251 (it loads the files of this 
 from typing import Any
 
 from workbench.config.aliases import nearest
-from workbench.config.keys import METHOD
+from workbench.config.keys import METHOD, with_options
 from workbench.config.methods._base import COORDINATION, Method, SameAs
+from workbench.config.requirements import RING
 from workbench.errors import ConfigError
 
 _PACKAGE = "workbench.config.methods"
@@ -19,6 +20,8 @@ def scan_methods() -> dict[str, Method]:
     for module in pkgutil.iter_modules(import_module(_PACKAGE).__path__):
         if not module.name.startswith("_"):
             method = import_module(f"{_PACKAGE}.{module.name}").METHOD
+            if method.all_reduces:
+                method = method._replace(values={"topology": RING, **method.values}, usual=(*method.usual, "topology"))
             methods[module.name] = method._replace(values={**COORDINATION, **method.values})
     return {name: methods[name] for name in sorted(methods, key=lambda name: (methods[name].order, name))}
 
@@ -47,6 +50,17 @@ def method_keys(name: str | None) -> set[str]:
     if not name:
         return set()
     return METHODS[name].values.keys() - {"learners"}
+
+
+def values_for(method: Method, learners: int) -> dict[str, Any]:
+    """Return the settings of a method for a number of learners."""
+    derived = {key: rule.compute(learners) for key, rule in method.by_learners.items()}
+    return with_options({**method.values, **derived}, method.values.__getitem__)
+
+
+def join_earlier(method: Method) -> dict[str, Any]:
+    """Return the settings that the first release of a method had in place of today's."""
+    return {key: value for earlier in method.earlier for key, value in earlier.items()}
 
 
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:

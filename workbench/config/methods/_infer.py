@@ -7,9 +7,9 @@ from typing import Any
 from workbench.config.chosen_method import DEFAULT_METHOD, ChosenMethod
 from workbench.config.keys import SETTINGS
 from workbench.config.methods._base import COORDINATION
-from workbench.config.methods._catalog import METHODS, resolved
+from workbench.config.methods._catalog import METHODS, resolved, values_for
 from workbench.config.methods.data_parallel import DATA_PARALLEL, is_joint, separate_settings
-from workbench.config.requirements import ONE_MODEL, RING
+from workbench.config.requirements import ONE_MODEL, STAR
 
 
 def method_of(values: Mapping[str, Any]) -> str:
@@ -66,14 +66,18 @@ def _matching_method(values: Mapping[str, Any], is_same: Callable[[Any, Any], bo
 
 
 def _defining(name: str, values: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the settings by which a method is recognised: today's, earlier releases', and those as a baseline."""
+    """Return the settings by which a method is recognised: today's, earlier releases', and those with a star."""
     method = METHODS[name]
     row = resolved(method.values, values)
     if name == DATA_PARALLEL:
         del row["sync_interval"]  # one process trains the same with any
-    rows = [row, {**row, **method.earlier}]
+    rows = [row]
+    for earlier in method.earlier:
+        rows.append({**rows[-1], **resolved(earlier, values)})
+    if method.by_learners and isinstance(values["learners"], int):  # among compared settings it may be a history
+        rows.append(resolved(values_for(method, values["learners"]), values))
     if method.all_reduces:
-        rows.append({**row, "topology": RING})
+        rows += [{**row, "topology": STAR} for row in rows]
     return rows
 
 

@@ -14,7 +14,8 @@ from workbench.config.keys import METHOD, SETTINGS
 from workbench.config.length import is_limit
 from workbench.config.length.conversions import merges_per_sync_interval
 from workbench.config.methods._base import SameAs
-from workbench.config.methods._catalog import METHODS, method_keys, resolved
+from workbench.config.methods._catalog import METHODS, join_earlier, method_keys, resolved, values_for
+from workbench.config.methods._following import follow_learners, note_users_values
 from workbench.config.methods._infer import infer_method, same_part, spells_out_method
 from workbench.config.methods.data_parallel import (
     DATA_PARALLEL,
@@ -62,7 +63,12 @@ def apply_changes(
     given = {key: value for key, value in changes.items() if key != METHOD}
     old = current_method(before, stored)
     if not changes.get(METHOD) and not _must_apply_again(old.name, before, given):
-        return {**before, **given}, stored
+        after = {**before, **given}
+        if "learners" in given:
+            after |= follow_learners(old, before, given)
+            after |= _keep_steps(old, before, after, given)
+        noted = note_users_values(old, after, given)
+        return after, stored if noted == old else noted
 
     name = changes.get(METHOD) or old.name
     user_values, old_overrides = _take_method_off(before, old)
@@ -81,7 +87,19 @@ def apply_changes(
     after |= {key: convert_merges(key, count, after) for key, count in counts.items()}
 
     overrides = {method: values for method, values in overrides.items() if values}
-    return after, ChosenMethod(name=name, replaced=replaced, overrides=overrides, counts=counts)
+    chosen = ChosenMethod(name=name, replaced=replaced, overrides=overrides, counts=counts)
+    return after, note_users_values(chosen, after, given)
+
+
+def _keep_steps(
+    chosen: ChosenMethod, before: Mapping[str, Any], after: Mapping[str, Any], given: Mapping[str, Any]
+) -> dict[str, int]:
+    """Return the numbers of merges that an asynchronous method has converted, for another number of learners."""
+    if before["pace"] != "arrivals":
+        return {}
+    counts = {key: count for key, count in chosen.counts.items() if convert_merges(key, count, before) == before[key]}
+    other_learners = {**before, "learners": after["learners"], "quorum": after["quorum"]}
+    return {key: convert_merges(key, count, other_learners) for key, count in counts.items() if key not in given}
 
 
 def without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> dict[str, Any]:
@@ -92,7 +110,7 @@ def without_method(values: Mapping[str, Any], chosen: ChosenMethod) -> dict[str,
 
 
 def _must_apply_again(name: str, before: Mapping[str, Any], given: Mapping[str, Any]) -> bool:
-    """Return whether a setting of the method follows from one that is given, as DiLoCo's quorum from ``learners``."""
+    """Return whether a setting of the method follows from one that is given, as a ``lead`` from ``overlap``."""
     if name == DATA_PARALLEL:
         return "learners" in given and not {"data.streams", "inner.batch_size"} & given.keys()
     references = {key: value for key, value in METHODS[name].values.items() if isinstance(value, SameAs)}
@@ -107,7 +125,7 @@ def _put_method_on(name: str, user_values: Mapping[str, Any], overrides: Mapping
     joint = {}
     if name == DATA_PARALLEL:
         joint = joint_settings(values)
-    row = {key: value for key, value in METHODS[name].values.items() if key not in overrides}
+    row = {key: value for key, value in values_for(METHODS[name], values["learners"]).items() if key not in overrides}
     values |= resolved(row, {**values, "overlap": row.get("overlap", values["overlap"])})
     return {**values, **overrides, **joint}
 
@@ -121,18 +139,20 @@ def _take_method_off(values: Mapping[str, Any], chosen: ChosenMethod) -> tuple[d
         user_values |= separate_settings(values)
         edited = {key: value for key, value in edited.items() if key not in JOINT_KEYS}
 
-    user_values |= {key: value for key, value in edited.items() if _outlasts(chosen, key, value, plain[key])}
+    user_values |= {key: value for key, value in edited.items() if _outlasts(chosen, key, values, plain[key])}
     defined = {*METHODS[chosen.name].values, "first_round"}
     return user_values, {key: value for key, value in edited.items() if key in defined}
 
 
-def _outlasts(chosen: ChosenMethod, key: str, value: Any, plain: Any) -> bool:
-    """Return whether a value that differs from the method's ``plain`` one also holds under the next method."""
+def _outlasts(chosen: ChosenMethod, key: str, values: Mapping[str, Any], plain: Any) -> bool:
+    """Return whether one of the ``values``, which differs from the method's ``plain`` one, holds under the next too."""
+    value = values[key]
     was_restored = (key, value) in chosen.overrides.get(chosen.name, {}).items()  # older than the user's value
     is_option = bool(SETTINGS[key].slot) and same_part(value, plain)  # tunes a part that the method brought
     is_hand_over = (chosen.name, key) == (DATA_PARALLEL, "sync_interval")  # changes no weights, unlike H
-    earlier = METHODS[chosen.name].earlier
-    is_earlier = key in earlier and same_part(value, earlier[key])  # the method brought it, in an earlier release
+    earlier = join_earlier(METHODS[chosen.name])
+    is_defined_earlier = key in earlier and earlier[key] != SameAs(key)
+    is_earlier = is_defined_earlier and same_part(value, resolved(earlier, values)[key])  # an earlier release's value
     return not (was_restored or is_option or is_hand_over or is_earlier)
 
 

@@ -1,6 +1,6 @@
 """Asynchronous local SGD with Delayed Nesterov and dynamic local updates."""
 
-from workbench.config.methods._base import ASYNCHRONOUS, Fidelity, Method
+from workbench.config.methods._base import ASYNCHRONOUS, STALENESS_BY_LEARNERS, ByLearners, Fidelity, Method
 
 METHOD = Method(
     about="each arriving contribution triggers a Delayed Nesterov step; slower learners take fewer local steps",
@@ -11,6 +11,7 @@ METHOD = Method(
         "dynamic_steps": True,
     },
     usual=("max_staleness", "outer"),
+    by_learners={**STALENESS_BY_LEARNERS, "outer.every": ByLearners("M", lambda learners: learners)},
     order=100,
     fidelity=Fidelity(
         compared_with="google-deepmind/asyncdiloco e783a30; utnslab/halos 4b5bf73",

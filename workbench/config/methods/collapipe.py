@@ -1,6 +1,6 @@
 """CollaPipe."""
 
-from workbench.config.methods._base import LOCAL_SGD, WAIT_FOR_SURVIVORS, Fidelity, Method
+from workbench.config.methods._base import LOCAL_SGD, Fidelity, Method
 from workbench.config.methods.ravnest import pipeline_label
 
 METHOD = Method(
@@ -8,7 +8,6 @@ METHOD = Method(
     paper="2509.19855",
     values={
         **LOCAL_SGD,
-        **WAIT_FOR_SURVIVORS,
         "work": "pipeline(devices='0.5,0.5 0.6,0.4', micro_batches=4, transfer=0.0)",
     },
     usual=("work",),

@@ -1,6 +1,6 @@
 """DiLoCo: distributed low-communication training."""
 
-from workbench.config.methods._base import DILOCO, Fidelity, Method
+from workbench.config.methods._base import DILOCO, WAIT_FOR_ALL, Fidelity, Method
 
 METHOD = Method(
     about="local SGD with an outer optimiser",
@@ -12,5 +12,6 @@ METHOD = Method(
         compared_with="pytorch/torchft 73dafea",
         exact="matches",
     ),
+    earlier=(WAIT_FOR_ALL,),
     all_reduces=True,
 )

@@ -1,9 +1,17 @@
 """HeLoCo."""
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
-from workbench.config.methods._base import ASYNCHRONOUS, Fidelity, Method
+from workbench.config.methods._base import (
+    ASYNCHRONOUS,
+    STALENESS_BY_LEARNERS,
+    ByLearners,
+    Fidelity,
+    Method,
+    shrink_beyond_four,
+)
 from workbench.config.registry import read_part
 from workbench.config.requirements import is_built_in
 from workbench.config.schema import WITH_MOMENTUM
@@ -29,6 +37,11 @@ METHOD = Method(
         "correct": "heloco(c_ok=0.2, k_s=0.5, k_d=1.0, beta_max=0.5, kappa=3.0, rho=0.5, min_age=0)",
     },
     usual=("max_staleness", "outer_learning_rate", "outer_momentum"),
+    by_learners={
+        **STALENESS_BY_LEARNERS,
+        "outer_learning_rate": shrink_beyond_four(0.3),
+        "correct.rho": ByLearners("1 / sqrt(M)", lambda learners: 1 / math.sqrt(learners)),
+    },
     order=110,
     fidelity=Fidelity(
         compared_with="PanocularAI/torchft 0b0bae4",

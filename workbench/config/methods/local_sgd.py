@@ -1,6 +1,6 @@
 """Local SGD."""
 
-from workbench.config.methods._base import LOCAL_SGD, Fidelity, Method
+from workbench.config.methods._base import LOCAL_SGD, WAIT_FOR_ALL, Fidelity, Method
 
 METHOD = Method(
     about="learners average after H steps, and wait for each other",
@@ -11,5 +11,6 @@ METHOD = Method(
         compared_with="pytorch/torchft 73dafea",
         exact="matches",
     ),
+    earlier=(WAIT_FOR_ALL,),
     all_reduces=True,
 )

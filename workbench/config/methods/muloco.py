@@ -1,6 +1,6 @@
 """MuLoCo."""
 
-from workbench.config.methods._base import DILOCO, Fidelity, Method
+from workbench.config.methods._base import DILOCO, WAIT_FOR_ALL, Fidelity, Method
 
 METHOD = Method(
     about="DiLoCo with Muon as the inner optimiser, and 2-bit outer gradients with error feedback",
@@ -26,4 +26,5 @@ METHOD = Method(
         ),
         left_out="quantising again while reducing",
     ),
+    earlier=(WAIT_FOR_ALL,),
 )

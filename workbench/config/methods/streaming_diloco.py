@@ -1,12 +1,12 @@
 """Streaming DiLoCo."""
 
-from workbench.config.methods._base import UNIFORM_MEAN, WAIT_FOR_ALL, Fidelity, Method, SameAs
+from workbench.config.methods._base import UNIFORM_MEAN, WAIT_FOR_ALL, WAIT_FOR_SURVIVORS, Fidelity, Method, SameAs
 
 METHOD = Method(
     about="DiLoCo that syncs one fragment at a time, and overlaps communication with training",
     paper="2501.18512",
     values={
-        **WAIT_FOR_ALL,
+        **WAIT_FOR_SURVIVORS,
         **UNIFORM_MEAN,
         "outer": "nesterov",
         "lead": SameAs("overlap"),
@@ -26,6 +26,6 @@ METHOD = Method(
         "counter to compensate. MaxText's unsigned step counter wraps when it subtracts the overlap, so with some "
         "intervals it blends before the first merge. With `sync_interval=12` that gives a relative error of 0.032.",
     ),
-    earlier={"capture_at": "pull"},
+    earlier=(WAIT_FOR_ALL, {"capture_at": "pull"}),
     all_reduces=True,
 )

@@ -24,6 +24,7 @@ from workbench.config.examples import names_examples
 from workbench.config.keys import SETTINGS
 from workbench.config.layouts import MESH, get_mesh
 from workbench.config.placeholders import PLACEHOLDERS
+from workbench.config.real_topology import with_real_topology
 from workbench.config.stored_keys import with_documented_keys, with_stored_keys
 from workbench.datasets import Corpus
 from workbench.engine.remote.auth import ClientKeys, host_and_port, secure_client
@@ -291,7 +292,7 @@ def claims_of(config: RunConfig, learner: int = 0) -> dict[str, str]:
     """
     is_shuffled = config.data.shuffled or names_examples(config.data.custom)
     free = FREE - {"global_batch"} if is_shuffled else FREE  # it decides each learner's part of an epoch
-    values = flatten(config)
+    values = flatten(with_real_topology(config))
     # Where a new default changes nothing, a learner that has it may join a run of an earlier release.
     if config.model.attention == AUTO and not depends_on_device(config.model):
         values["model.attention"] = XLA

@@ -22,7 +22,7 @@ from workbench.virtual import lifecycle
 from workbench.virtual.backend import CaptureOutput
 from workbench.virtual.background import schedule_flow_reports
 from workbench.virtual.direct_states import DirectFetch
-from workbench.virtual.exchanges import count_hops, time_all_reduce
+from workbench.virtual.exchanges import count_hops, time_all_reduce, time_detour
 from workbench.virtual.messaging import deliver_to_learner
 from workbench.virtual.processes import VirtualLearner
 from workbench.virtual.world import World
@@ -234,7 +234,7 @@ def _restore_mail(context: BranchContext, process: VirtualLearner, offset_ns: in
             continue  # it was lost: a later message on its channel has arrived, or the link was cut
         else:  # the tape lacks what came after the last record of a process that was killed
             hop_ns = context.durations.message_ns(process.learner, TO_LEARNER, message, count=0)
-            arrival_ns = sent.time_ns + count_hops(world, message) * hop_ns
+            arrival_ns = sent.time_ns + count_hops(world, message) * hop_ns + time_detour(world, connection, message)
         if is_state and message.handle not in context.backend.payloads:
             continue
 

@@ -12,7 +12,7 @@ from typing import Any
 from workbench.algorithms import rng
 from workbench.config import RunConfig, flatten
 from workbench.config.combinations import STAR
-from workbench.config.exchanges import count_ring_learners
+from workbench.config.exchanges import count_ring_learners, has_free_merges
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import messages as msg
 from workbench.replay.what_if.timing.fault_spans import AT_SYNCER
@@ -25,6 +25,7 @@ from workbench.virtual.durations import (
     ConfiguredDurations,
     Durations,
     build_configured_durations,
+    read_far_ns,
 )
 
 _DRAWN_KINDS = (
@@ -100,6 +101,12 @@ class RecordedDurations(Durations):
             self._merge_ratio = parent_config.fragments / config.fragments
         elif ring_learners != count_ring_learners(flatten(parent_config)) or (ring_learners and run.lacks_all_reduce):
             self._ring_model = build_configured_durations(config)
+
+        self._merge_model = None  # times merges from the settings, if they are free in only one of the two runs
+        is_free = has_free_merges(flatten(config))
+        if not self.is_relayed and is_free != has_free_merges(flatten(parent_config)):
+            self._merge_model = build_configured_durations(config)
+        self._configured_links = None if run.is_real else parent_config.virtual
 
         self._step_model: ConfiguredDurations | None = None  # see `reseed`
         self._delay_model: ConfiguredDurations | None = None
@@ -221,9 +228,13 @@ class RecordedDurations(Durations):
     # The syncer
 
     def merge_ns(self, fragment: int, round_: int) -> int:
+        if self._merge_model is not None:
+            return self._merge_model.merge_ns(fragment, round_)
         return int(self._merge_ratio * self._take_ns("merge", AT_SYNCER, (fragment, round_)))
 
     def commit_ns(self, fragment: int, round_: int) -> int:
+        if self._merge_model is not None:
+            return self._merge_model.commit_ns(fragment, round_)
         return self._take_ns("commit", AT_SYNCER, (fragment, round_))
 
     def write_ns(self, checkpoint: int) -> int:
@@ -251,6 +262,11 @@ class RecordedDurations(Durations):
 
     def delay_ns(self, count: int) -> int:
         return self.measured.delay_ns
+
+    def far_ns(self, learner: int) -> int:
+        if self._configured_links is not None:
+            return read_far_ns(self._configured_links, learner)
+        return self.get_link(learner, TO_LEARNER).latency_ns - self.measured.delay_ns
 
     def message_ns(self, learner: int, direction: int, message: Any, count: int) -> int:
         """Return the time of a message after its last byte has left, by the kinds of `MeasuredDurations`.

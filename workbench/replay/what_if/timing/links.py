@@ -46,6 +46,8 @@ class TimedMessage(NamedTuple):
         Whether it is a peer's state that travels in the background, and makes way for later messages.
     hops : int
         One-way delays that it takes; with 0 it takes no time (`workbench.virtual.exchanges`).
+    detour_ns : int
+        Time that the links of a ring's other learners add to these delays, or that they save.
     donor : int or None
         For a state that a joiner fetches directly: the learner that gives it.
     donor_link_ns : int
@@ -66,6 +68,7 @@ class TimedMessage(NamedTuple):
     background_bytes: int = 0
     is_in_lane: bool = False
     hops: int = 1
+    detour_ns: int = 0
     donor: int | None = None
     donor_link_ns: int = 0
     is_header: bool = False
@@ -218,7 +221,7 @@ def time_departures(
             is_narrowed = message.channel == BULK and faults.has_acted(NARROWING, learner, sent_ns, sent_ns)
             if is_narrowed and message.arrived_ns is not None:
                 hop_ns = link.latency_ns + faults.sum_delays_ns(learner, sent_ns)
-                left_ns = max(left_ns, message.arrived_ns - message.hops * hop_ns)
+                left_ns = max(left_ns, message.arrived_ns - message.hops * hop_ns - message.detour_ns)
             free_ns[message.channel] = left_ns + background_ns
             yield message, left_ns
 

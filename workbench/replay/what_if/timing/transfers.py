@@ -5,6 +5,8 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from typing import Any
 
+from workbench.config.exchanges import all_reduce_hops
+from workbench.config.requirements import RING
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol.messages import BULK, Update
 from workbench.protocol.records import DIRECT, Kind, learner_of
@@ -21,8 +23,9 @@ from workbench.replay.what_if.timing.messages import (
     time_recorded_messages,
 )
 from workbench.virtual.direct_states import time_setup
-from workbench.virtual.durations import ConfiguredDurations
+from workbench.virtual.durations import ConfiguredDurations, read_far_ns
 from workbench.virtual.exchanges import count_control_hops
+from workbench.virtual.ring import find_detour_ns
 
 
 class TransferMeter:
@@ -71,6 +74,7 @@ class TransferMeter:
         messages = [shift_to_syncer_clock(message, offsets_ns[message.learner]) for message in messages]
         messages = [self._mark_lane(message)._replace(hops=self._count_hops(message)) for message in messages]
         if self._peer_links_ns is not None:
+            messages = self._mark_detours(messages)
             self._take_configured_links({message.learner for message in messages})
         else:
             self._estimate_links(messages)
@@ -109,6 +113,28 @@ class TransferMeter:
         if message.kind == "up" and not message.nbytes:  # a contribution, which is timed with its UPDATE
             return 0
         return self._control_hops
+
+    def _mark_detours(self, messages: list[TimedMessage]) -> list[TimedMessage]:
+        """Return the messages, with the ``detour_ns`` of each UPDATE that stands for a ring."""
+        config = self.parent.config
+        if config.topology != RING:
+            return messages
+
+        merges = self.parent.select(Kind.MERGED)
+        rings = {(merge.fragment, merge.version): merge.detail["learners"] for merge in merges}
+        marked = []
+        for message in messages:
+            key: Any = message.key
+            ring = rings.get(key[:2], ()) if message.kind == "update" else ()
+            if message.learner not in ring or message.hops != all_reduce_hops(len(ring)):
+                marked.append(message)
+                continue
+            far_ns = {
+                learner: read_far_ns(config.virtual, learner) + self.faults.sum_delays_ns(learner, message.sent_ns)
+                for learner in ring
+            }
+            marked.append(message._replace(detour_ns=find_detour_ns(far_ns, message.learner)))
+        return marked
 
     # Links
 
@@ -245,7 +271,7 @@ class TransferMeter:
             self.arrivals_ns.setdefault((message.kind, message.learner, message.key), arrived_ns)
             hop_ns = link.latency_ns
             if message.hops and not is_modelled:
-                hop_ns = (arrived_ns - left_ns) // message.hops
+                hop_ns = (arrived_ns - left_ns - message.detour_ns) // message.hops
             self._keep_undisturbed(message.kind, message, hop_ns, until_ns=arrived_ns)
 
         if message.kind == "update":
