@@ -51,12 +51,12 @@ def test_train_switches_a_stored_config_and_says_what_changed(file, capsys):
     captured = capsys.readouterr()
     rows = json.loads(captured.out)
     assert {key: (rows[key]["value"], rows[key]["from"]) for key in ("quorum", "rounds", "merge", "learners")} == {
-        "quorum": (8, "method diloco"),
+        "grace": ("all", "method diloco"),
         "rounds": (20, "method diloco"),
         "merge": ("rda", "command line"),
         "learners": (8, str(file)),
     }
-    assert_mentions(captured.err, "diloco", str(file), "rounds = 20", "quorum = 8")
+    assert_mentions(captured.err, "diloco", str(file), "rounds = 20", "grace = all")
 
 
 def test_a_method_added_to_a_stored_config_switches_it_on_every_route(file):
@@ -132,8 +132,7 @@ def test_a_sweep_of_methods_is_not_tuned_by_the_config_that_it_starts_from(store
     file.write_text(f"seeds = 1\n{to_toml(config)}\n[sweep]\nmethod = {list(TARGETS)}\n")
     spelled_out = {key: value for key, (_, value) in diff(RunConfig(), config).items()}
     for plan in (plan_sweep(file), plan_sweep({"method": TARGETS}, seeds=1, **spelled_out)):
-        cells = plan.released.cells  # before a baseline gets its ring
-        assert [cell.config for cell in cells] == [BASE.set(method=method) for method in TARGETS]
+        assert [cell.config for cell in plan.cells] == [BASE.set(method=method) for method in TARGETS]
 
 
 @pytest.mark.parametrize(

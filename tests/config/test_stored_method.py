@@ -96,8 +96,8 @@ def test_naming_the_current_method_gives_its_plain_settings():
 
 
 def test_the_quorum_of_a_tuned_method_follows_the_learners_unless_it_was_set():
-    tuned = RunConfig().set(method="diloco", merge="rda").set(learners=8)
-    assert (tuned.quorum, tuned.merge) == (8, "rda")
+    tuned = RunConfig().set(method="fedbuff", merge="rda").set(learners=8)
+    assert (tuned.quorum, tuned.merge) == (4, "rda")
     assert tuned.set(quorum=3).set(learners=6).quorum == 3
 
 
@@ -116,14 +116,16 @@ def test_the_method_of_a_file_without_one_is_inferred(method):
 def test_a_method_with_the_settings_of_an_earlier_release_keeps_them_and_its_name(name, write, monkeypatch):
     base = RunConfig(rounds=240, eval_every=0)
     today = METHODS[name]
+    earlier = methods.join_earlier(today) | ({"topology": "star"} if today.all_reduces else {})
     with monkeypatch.context() as then:
-        then.setitem(METHODS, name, today._replace(values={**today.values, **today.earlier}))
+        then.setitem(METHODS, name, today._replace(values={**today.values, **earlier}))
         stored = base.set(method=name)
         text = write(stored)
     old = from_toml(text)
     assert old == stored != base.set(method=name)
     assert old.method == methods.method_of(flatten(old)) == name
-    assert flatten(old.set(learners=8, overlap=0)).items() >= today.earlier.items()
+    changed = flatten(old.set(learners=8, overlap=0))
+    assert changed.items() >= methods.resolved(earlier, changed).items()
     assert old.set(method="decoupled") == base
     assert old.set(method=name) == base.set(method=name)
 
@@ -192,5 +194,5 @@ def test_a_new_method_is_one_file(tmp_path, monkeypatch):
     assert list(scanned) == [*METHODS, "half_diloco"]
     monkeypatch.setitem(METHODS, "half_diloco", scanned["half_diloco"])
     config = load(sets=["method=half-diloco"])
-    assert (config.method, config.codec, config.quorum) == ("half_diloco", "bf16", 4)
+    assert (config.method, config.codec, config.quorum) == ("half_diloco", "bf16", 1)
     assert config.set(method="decoupled") == RunConfig()

@@ -32,21 +32,28 @@ def list_topologies(*arguments, **settings):
 def test_only_a_baseline_that_all_reduces_in_practice_gets_a_ring():
     methods = ["decoupled", "elastic_data_parallel", "diloco", "streaming_diloco", "fda", "fedbuff", "muloco"]
     assert list_topologies({"method": methods}) == ["star", "ring", "ring", "ring", "ring", "star", "all_gather"]
-    assert list_topologies({"sync_interval": [12, 24]}, method="diloco") == ["star", "star"]
+    assert list_topologies({"sync_interval": [12, 24]}, method="diloco") == ["ring", "ring"]
 
 
-@pytest.mark.parametrize(
-    ("swept", "fixed"),
-    [
-        ({}, {"topology": "star"}),
-        ({}, {"config": wb.RunConfig().set(topology="star")}),
-        ({"codec": ["f32", "int4"]}, {}),
-        ({}, {"virtual.syncer_bandwidth": 1e6}),
-    ],
-    ids=["chosen", "chosen in a config", "a codec in some runs", "the syncer's link"],
-)
-def test_a_baseline_keeps_the_star_in_all_its_runs(swept, fixed):
-    assert set(list_topologies({"method": ["decoupled", "diloco"], **swept}, **fixed)) == {"star"}
+@pytest.mark.parametrize("fixed", [{"topology": "star"}, {"codec": "int4"}, {"virtual.syncer_bandwidth": 1e6}], ids=str)
+def test_a_baseline_has_the_star_that_is_chosen_or_needed(fixed):
+    assert set(list_topologies({"method": ["decoupled", "diloco"]}, **fixed)) == {"star"}
+
+
+def test_a_sweep_refuses_to_give_a_method_its_ring_in_only_some_runs():
+    swept = {"codec": ["f32", "int4"]}
+    with pytest.raises(wb.ConfigError) as refusal:
+        plan_sweep(swept, method="diloco").check_cells()
+    assert refusal.value.key == "topology"
+    plan_sweep(swept, method="diloco", topology="star").check_cells()
+
+
+def test_the_plans_of_earlier_releases_have_the_values_of_their_methods():
+    plan = plan_sweep({"method": ["diloco", "async_local_sgd"]}, seeds=1, learners=8)
+    for released, topology in ((plan.released, "ring"), (plan.released.released, "star")):
+        diloco, asynchronous = (cell.config for cell in released.cells)
+        assert (diloco.topology, diloco.quorum, diloco.grace, diloco.eligibility) == (topology, 8, "none", "fresh")
+        assert asynchronous.max_staleness == 64 and "every=4" in asynchronous.outer
 
 
 def test_a_stored_config_chooses_no_topology(tmp_path):
@@ -103,7 +110,7 @@ def test_the_wait_of_gossip_comes_first_in_a_verdict_on_time_alone(results):
 @pytest.mark.usefixtures("one_worker")
 def test_the_sweep_of_an_earlier_release_is_read_with_its_star_until_it_is_trained_again(tmp_path):
     plan = plan_sweep({"method": ["diloco", "local_sgd"]}, **SMALL | {"seeds": 1})
-    stored = plan.released.run(tmp_path)
+    stored = plan.released.released.run(tmp_path)
     assert (stored["bytes_down"] > 0).all()
     xr.testing.assert_equal(plan.read_results(tmp_path)["bytes_total"], stored["bytes_total"])
 

@@ -93,12 +93,18 @@ def test_each_method_makes_as_many_steps_on_as_many_tokens(base: RunConfig, name
     assert config.learners * config.inner.batch_size == base.learners * base.inner.batch_size
 
 
-def test_without_a_learner_the_elastic_method_goes_on_and_the_others_wait(base: RunConfig) -> None:
+def test_without_a_learner_a_baseline_goes_on_unless_its_quorum_is_all(base: RunConfig) -> None:
     killed = [Fault("kill", SECOND, learner=1, for_ns=SECOND)]
-    gaps = {}
-    for name in ("elastic_data_parallel", "local_sgd"):
-        world = finished(world_of(base.set(method=name, rounds=60), killed))
+    names = ("elastic_data_parallel", "local_sgd", "diloco", "streaming_diloco", "muloco", "sparseloco")
+    for settings in [*({"method": name} for name in names), {"method": "local_sgd", "quorum": 3}]:
+        world = finished(world_of(base.set(settings, rounds=20), killed))
         times = [record.time_ns / SECOND for record in of_kind(world, Kind.MERGED)]
-        gaps[name] = max(np.diff(times))
-        assert ([0, 2] in contributors(world)) == (name == "elastic_data_parallel")
-    assert gaps["elastic_data_parallel"] < 1 < gaps["local_sgd"]
+        goes_on = "quorum" not in settings
+        assert ([0, 2] in contributors(world)) == goes_on, settings
+        assert (max(np.diff(times)) < 1) == goes_on, settings
+
+
+def test_a_baseline_waits_for_a_slow_learner(base: RunConfig) -> None:
+    for name in ("diloco", "streaming_diloco"):
+        world = finished(world_of(base.set({"virtual.slow": (1, 1, 4)}, method=name)))
+        assert {tuple(learners) for learners in contributors(world)} == {(0, 1, 2)}

@@ -9,6 +9,7 @@ import workbench as wb
 from tests.engine.real_runs import tiny
 from workbench.analysis.tables import config_of
 from workbench.config.methods import METHODS
+from workbench.virtual.ring import sum_longest_chain_ns
 
 STEP_S = 1.0
 DELAY_S = 0.01
@@ -57,6 +58,16 @@ def joint_ring(learners, model, payload):
     return nbytes, seconds - COMMIT_S
 
 
+def triggered_ring(learners, model, payload):
+    """Before the ring, two messages to agree on it."""
+    nbytes, seconds = ring(learners, model, payload)
+    return nbytes, seconds + 2 * CONTROL_S
+
+
+def hidden_ring(learners, model, payload):
+    return ring(learners, model, payload)[0], 0.0
+
+
 def all_gather(learners, model, payload):
     return learners * (learners - 1) * payload, DELAY_S + (learners - 1) * payload / BANDWIDTH + COMMIT_S
 
@@ -72,10 +83,12 @@ def factored(learners, model, payload):
 
 
 EXCHANGES = {
-    "data_parallel": joint_ring,
-    **dict.fromkeys(["elastic_data_parallel", "local_adam", "local_sgd", "diloco", "fda"], star),
+    **dict.fromkeys(["data_parallel", "elastic_data_parallel"], joint_ring),
+    **dict.fromkeys(["local_adam", "local_sgd", "diloco"], ring),
+    "fda": triggered_ring,
+    "streaming_diloco": hidden_ring,
     **dict.fromkeys(["salf", "adel_fl", "collapipe"], star),
-    **dict.fromkeys(["streaming_diloco", "decoupled", "decoupled_paper"], hidden_star),
+    **dict.fromkeys(["decoupled", "decoupled_paper"], hidden_star),
     **dict.fromkeys(["fedasync", "fedbuff", "async_local_sgd", "heloco"], hidden_star),
     **dict.fromkeys(["muloco", "sparseloco", "demo"], all_gather),
     **dict.fromkeys(["ravnest", "adloco"], ring),
@@ -120,28 +133,54 @@ def test_a_method_pays_the_bytes_and_the_time_of_its_exchange(method, learners, 
         nbytes += learners * 8
     measured_bytes, measured_s = measure_interval(tape, steps, merges_per_interval)
     assert measured_bytes == pytest.approx(nbytes, abs=learners)
-    # In a star, a heartbeat or an acknowledgement may queue before another message.
-    assert measured_s == pytest.approx(seconds, abs=256 / BANDWIDTH if EXCHANGES[method] is star else 1e-5)
+    # Where control messages take time, a heartbeat or an acknowledgement may queue before another message.
+    assert measured_s == pytest.approx(
+        seconds, abs=256 / BANDWIDTH if EXCHANGES[method] in (star, triggered_ring) else 1e-5
+    )
 
 
-def test_a_baseline_with_a_ring_pays_its_all_reduce(tmp_path):
-    learners = 4
-    tape = train(tmp_path, "diloco", learners, topology="ring").tape
-    nbytes, seconds = ring(learners, count_model_bytes(tape), payload=0)
-    assert measure_interval(tape, H, 1) == (pytest.approx(nbytes, abs=learners), pytest.approx(seconds, abs=1e-5))
+def simulate_ring_s(far_s, delay_s):
+    """Return when the last learner has all pieces, if each passes one on as soon as it has got the one before."""
+    learners = len(far_s)
+    ready_s = [0.0] * learners
+    for _ in range(1 if learners == 2 else 2 * (learners - 1)):
+        arrivals_s = [ready_s[to - 1] + delay_s + far_s[to - 1] + far_s[to] for to in range(learners)]
+        ready_s = list(map(max, ready_s, arrivals_s, strict=True))
+    return max(ready_s)
 
 
-def test_data_parallel_takes_as_long_as_separate_learners_of_unequal_speed_in_a_ring(tmp_path):
+@pytest.mark.parametrize("learners", [2, 3, 4, 7, 16])
+def test_a_ring_takes_as_long_as_its_messages_one_by_one(learners):
+    rng = np.random.default_rng(learners)
+    for far_ns in rng.choice([0, 0, 0, 7, 50], (50, learners)).tolist():
+        assert sum_longest_chain_ns(far_ns) == simulate_ring_s(far_ns, delay_s=0)
+
+
+def test_a_ring_has_the_far_and_the_delayed_links_of_the_learners_that_are_left(tmp_path):
+    faults = [
+        {"kind": "kill", "learner": 1, "at_s": 0.1, "down_s": 1000.0},
+        {"kind": "delay", "learner": 2, "at_s": 0.1, "for_s": 1000.0, "delay_s": 0.05},
+    ]
+    tape = train(tmp_path, "diloco", faults=faults, **{"virtual.far_s": (0, 0.3, 0, 0.02)}).tape
+    _nbytes, even_s = ring(3, count_model_bytes(tape), payload=0)
+    far_s = simulate_ring_s([0, 0.05, 0.02], DELAY_S) - 4 * DELAY_S
+    assert measure_interval(tape, H, 1)[1] == pytest.approx(even_s + far_s, abs=1e-5)
+
+
+def test_data_parallel_and_elastic_data_parallel_agree_in_loss_time_and_bytes(tmp_path):
+    """The null experiment: one algorithm under two names, on unequal learners and links."""
     unequal = {"virtual.jitter": 0.3, "virtual.slow": (1, 1, 1.5), "virtual.far_s": (0, 0, 0, 0.02)}
-    even = {"virtual.slow": (1, 1, 1.5)}
-    joint = train(tmp_path / "joint", "data_parallel", steps=8, **even).tape
-    separate = train(tmp_path / "ring", "elastic_data_parallel", steps=8, topology="ring", **even).tape
-    assert measure_interval(joint, 1, 1) == pytest.approx(measure_interval(separate, 1, 1), abs=2 * COMMIT_S)
+    names = ("data_parallel", "elastic_data_parallel")
+    tape, separate = (
+        train(tmp_path / name, name, steps=8, **unequal, **{"virtual.merge_s": 0.1}).tape for name in names
+    )
+    assert tape.wb.summary()["val_loss_last"] == pytest.approx(separate.wb.summary()["val_loss_last"], abs=1e-5)
+    assert np.diff(list_merge_times(tape)) == pytest.approx(np.diff(list_merge_times(separate)), abs=1e-6)
+    assert tape.wb.efficiency()["bytes_total"].max() == separate.wb.efficiency()["bytes_total"].max()
 
-    tape = train(tmp_path / "unequal", "data_parallel", steps=8, **unequal).tape
     steps = tape["steps"]
     waits_s = (steps["start_ns"].values[1:] - steps["end_ns"].values[:-1]) / 1e9
-    assert waits_s == pytest.approx(6 * (DELAY_S + 0.02) + 1.5 * count_model_bytes(tape) / BANDWIDTH, abs=1e-6)
+    assert waits_s == pytest.approx(6 * DELAY_S + 4 * 0.02 + 1.5 * count_model_bytes(tape) / BANDWIDTH, abs=1e-6)
     assert tape.wb.summary()["goodput"] < 0.95
 
 
@@ -162,7 +201,6 @@ SLOWED = [
     {"kind": "delay", "learner": 0, "at_s": 9.0, "for_s": 4.0, "delay_s": 0.05},
 ]
 KILLED = [*SLOWED, {"kind": "kill", "learner": 1, "at_s": 15.0, "down_s": 2.0}]
-SURVIVING = {"quorum": 1, "grace": "all", "eligibility": "step"}
 
 
 def list_merge_times(tape):
@@ -173,7 +211,7 @@ def list_merge_times(tape):
     ("method", "settings", "faults"),
     [
         pytest.param("data_parallel", {"virtual.jitter": 0.2}, SLOWED[:1], id="data_parallel"),
-        pytest.param("diloco", {"topology": "ring", **SURVIVING}, KILLED, id="ring"),
+        pytest.param("diloco", {"virtual.far_s": (0, 0.03)}, KILLED, id="ring"),
         pytest.param("noloco", {"virtual.far_s": (0, 0.03)}, KILLED, id="pairs"),
     ],
 )
@@ -188,7 +226,7 @@ def test_a_run_replays_and_its_what_ifs_take_the_time_of_a_fresh_run(method, set
 
 
 def test_a_simulation_repeats_the_random_delays_of_a_ring(tmp_path):
-    run = train(tmp_path / "run", "diloco", steps=16, topology="ring", **{"virtual.delay_jitter": 0.3})
+    run = train(tmp_path / "run", "diloco", steps=16, **{"virtual.delay_jitter": 0.3, "virtual.far_s": (0, 0.03)})
     answer = wb.what_if(run.path, resimulate=True, out=tmp_path / "answer")
     assert list_merge_times(answer.tape) == pytest.approx(list_merge_times(run.tape), abs=1e-6)
 
@@ -198,6 +236,14 @@ def test_a_what_if_of_another_topology_takes_the_time_of_a_fresh_run(before, aft
     run = train(tmp_path / "run", "diloco", steps=16, topology=before)
     answer = wb.what_if(run.path, topology=after, out=tmp_path / "answer")
     fresh = train(tmp_path / "fresh", "diloco", steps=16, topology=after)
+    assert list_merge_times(answer.tape) == pytest.approx(list_merge_times(fresh.tape), abs=1e-3)
+
+
+def test_a_twin_pays_what_a_fresh_run_of_its_method_does(tmp_path):
+    links = {"virtual.far_s": (0.01, 0.03, 0.01, 0.01), "virtual.merge_s": 0.1}
+    run = train(tmp_path / "run", "decoupled", steps=8, **links)
+    answer = wb.what_if(run.path, method="elastic_data_parallel", out=tmp_path / "answer")
+    fresh = train(tmp_path / "fresh", "elastic_data_parallel", steps=8, **links)
     assert list_merge_times(answer.tape) == pytest.approx(list_merge_times(fresh.tape), abs=1e-3)
 
 

@@ -48,10 +48,21 @@ method and back changes nothing. Naming the current method again resets its sett
 |---|---|"""
     yield from (f"| `{name}` | {_method_settings(name)} |" for name in METHODS)
     yield """
+The table has the values for four learners. These follow the number of learners, M, until you set them:
+
+| method | settings |
+|---|---|"""
+    for name, method in METHODS.items():
+        if method.by_learners:
+            formulas = "; ".join(f"`{key}` {rule.formula}" for key, rule in method.by_learners.items())
+            yield f"| `{name}` | {formulas} |"
+    yield """
 - Your own settings override those of the method, as in `--method diloco --set merge=rda`.
+- DiLoCo and the other synchronous methods wait for every learner that is alive, however slow, and go on without a dead
+  one. Set `quorum` to the number of learners if they should stall. A robust merge rule raises their quorum to 3.
 - A learner takes the same number of steps under every method, unless you set `rounds`, which counts merges.
   Asynchronous methods are an exception. There, the other learners make up for a slow or dead one, even past the end of
-  their learning rate schedule, and a later change of `learners` or `quorum` changes the number of steps. Compare such
+  their learning rate schedule, and a later change of `quorum` changes the number of steps. Compare such
   methods at a fixed token budget, with `--until tokens=N`.
 - `data_parallel` trains in one process, with a global batch of `learners` times the batch size. In virtual time its
   syncer takes no time. A real process without planned faults sends its params to the syncer every 10 steps
@@ -68,13 +79,11 @@ method and back changes nothing. Naming the current method again resets its sett
   The defaults are tuned for the built-in one.
 - Without overlap, `streaming_diloco` overwrites a learner's fragment with the merged one, because the learner has taken
   no steps in the meantime that blending could preserve.
-- With an overlap above 2, `streaming_diloco` receives more bytes here than the method needs, because
+- In a star with an overlap above 2, `streaming_diloco` receives more bytes than the method needs, because
   [UPDATEs are repeated until their fold](../design/protocol.md#updates-and-re-sending).
 - The asynchronous methods have a [pace by arrivals](../design/protocol.md#pace-by-arrivals).
   `quorum` is FedBuff's buffer size, and `outer_learning_rate` FedAsync's mixing rate.
   Their outer learning rates are not tuned.
-- The table assumes M = 4 learners. For another number, set `outer.every` of `async_local_sgd` to M, and `correct.rho`
-  of `heloco` to 1 / sqrt(M). With a quorum of K, staleness is about M / K, so `max_staleness` must be well above that.
 - With `heloco` the syncer holds and evaluates the look-ahead point from which the learners start.
 
 ## With a file of settings
@@ -87,7 +96,7 @@ method and back changes nothing. Naming the current method again resets its sett
 
 A switch converts `rounds` to the same number of steps, and the command prints which of the file's values it changed.
 A line `method = "NAME"` at the top of a run's `config.toml` switches it too. `--set` changes such a file as
-`config.set` does: DiLoCo's `quorum` follows `learners`.
+`config.set` does: FedBuff's `quorum` follows `learners`.
 """
     yield from _costs()
     yield from _fidelity()
@@ -107,24 +116,28 @@ contributions of C bytes after their codec, over links with the bandwidth B and 
 | `all_gather` | M (M - 1) C | d + (M - 1) C / B |
 | `pairs` | 2 M S, half of it behind the next steps | d + S / B |
 
+Over unequal links, `ring` takes as long as its longest chain of messages. Each message has the `virtual.far_s` and the
+injected delays of its sender and its receiver, so one far link counts at most four times.
+
 Any other gossip is counted from its matrices: a group with one average all-reduces in a ring. A merge adds
-`virtual.merge_s`, and a trigger between peers 2 d. `bytes_total` has a run's bytes in both directions, with the initial
+`virtual.merge_s`, except for grads in a ring, and a trigger between peers adds 2 d.
+`bytes_total` has a run's bytes in both directions, with the initial
 weights of a star. A verdict on `bytes` reads it, and names the topology of each side. A run's time ends at its last
 merge, before that merge's exchange. All methods but `data_parallel` begin with a download of the initial weights.
 
 **Baselines.** `data_parallel` trains in one process, but each step waits for the slowest of its M learners, and pays a
 ring over them that no backward pass hides. Faults of links do not reach that ring. In practice these methods all-reduce
 too: {baselines}.
-A sweep over several methods therefore gives them `topology=ring`, unless you choose a topology, limit the syncer's
-link, or use a setting that a ring cannot have, such as a codec. Anywhere else they keep the star, which real processes
-use.
+So they have `topology=ring` in virtual time: alone, in a sweep and in a what-if. It gives way to a star for what only a
+syncer can do, such as a codec, another merge rule or a limit on the syncer's link. A sweep refuses to give a method its
+ring in only some runs. Real processes have the star.
 
 **Where a cost is not the method's own**, a verdict on bytes or time begins with the caveat `emulated_costs`:
 
 - Gossip waits for all learners in each round, and not only for a partner. That costs time if their speeds differ.
 - In real processes the syncer relays an exchange between peers, and `data_parallel` has none unless it
   [runs on several hosts](../deploy/machines.md#data-parallel-over-hosts).
-- A baseline has kept the star, or has `learners=1`: then it pays for its merges with the syncer, and no all-reduce.
+- A baseline has a star, or has `learners=1`: then it pays for its merges with the syncer, and no all-reduce.
 
 `payload_bytes()` and the row "bytes" of `inspect` have what the syncer really carried. Beside them, "sent by learners"
 has the logical bytes of any topology but the star.

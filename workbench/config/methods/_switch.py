@@ -62,10 +62,12 @@ def apply_changes(
     """
     given = {key: value for key, value in changes.items() if key != METHOD}
     old = current_method(before, stored)
+    followed = {}
+    if "learners" in given and not changes.get(METHOD):
+        followed = follow_learners(old, before, given)
     if not changes.get(METHOD) and not _must_apply_again(old.name, before, given):
-        after = {**before, **given}
+        after = {**before, **followed, **given}
         if "learners" in given:
-            after |= follow_learners(old, before, given)
             after |= _keep_steps(old, before, after, given)
         noted = note_users_values(old, after, given)
         return after, stored if noted == old else noted
@@ -79,7 +81,7 @@ def apply_changes(
     # The user's value of a setting that the method defines is an override. It is told apart at the next switch.
     defined = method_keys(name)
     user_values |= {key: value for key, value in given.items() if key not in defined}
-    after = _put_method_on(name, user_values, {**overrides.get(name, {}), **given})
+    after = _put_method_on(name, user_values, {**overrides.get(name, {}), **followed, **given})
     replaced = {key: value for key, value in user_values.items() if value != after[key]}
 
     counts = {key: user_count(key, before, old) for key in COUNTED_KEYS if key not in given}
