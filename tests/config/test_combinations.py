@@ -118,5 +118,5 @@ def test_a_method_is_recognised_and_leaves_nothing_behind(method):
     config = RunConfig().set(method=method)
     load_parts(flatten(config))
     assert method_of(flatten(from_toml(to_toml(config)))) == method
-    after = flatten(config.set(outer_learning_rate=0.6).set(method="diloco"))
+    after = flatten(config.set(outer_learning_rate=0.6).set(method="decoupled"))
     assert {key: after[key] for key in (*COORDINATION, "eligibility")} == {**COORDINATION, "eligibility": "fresh"}

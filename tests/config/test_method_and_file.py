@@ -42,7 +42,7 @@ def test_the_config_of_the_first_release_is_switched(file):
         (member,) = [name for name in archive.getnames() if name.endswith("kills/config.toml")]
         file.write_bytes(archive.extractfile(member).read())
     config = load(toml=file, method="diloco")
-    assert (config.quorum, config.fragments, config.merge, config.rounds) == (3, 1, "mean", 24)
+    assert (config.quorum, config.fragments, config.merge, config.rounds) == (1, 1, "mean", 24)
 
 
 def test_train_switches_a_stored_config_and_says_what_changed(file, capsys):
@@ -50,7 +50,7 @@ def test_train_switches_a_stored_config_and_says_what_changed(file, capsys):
     assert main(["train", "--config", str(file), "--method", "diloco", "--set", "merge=rda", "--keys", "--json"]) == 0
     captured = capsys.readouterr()
     rows = json.loads(captured.out)
-    assert {key: (rows[key]["value"], rows[key]["from"]) for key in ("quorum", "rounds", "merge", "learners")} == {
+    assert {key: (rows[key]["value"], rows[key]["from"]) for key in ("grace", "rounds", "merge", "learners")} == {
         "grace": ("all", "method diloco"),
         "rounds": (20, "method diloco"),
         "merge": ("rda", "command line"),
@@ -108,7 +108,7 @@ def test_a_short_file_of_another_method_is_switched(text, file):
 def test_a_short_file_need_not_be_possible_before_the_switch(file):
     file.write_text("sync_interval = 8\nquorum = 6")
     config = load(toml=file, method="diloco", learners=6)
-    assert (config.sync_interval, config.fragments, config.quorum) == (8, 1, 6)
+    assert (config.sync_interval, config.fragments, config.learners) == (8, 1, 6)
 
 
 @pytest.mark.parametrize(

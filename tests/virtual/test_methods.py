@@ -104,7 +104,10 @@ def test_without_a_learner_a_baseline_goes_on_unless_its_quorum_is_all(base: Run
         assert (max(np.diff(times)) < 1) == goes_on, settings
 
 
-def test_a_baseline_waits_for_a_slow_learner(base: RunConfig) -> None:
-    for name in ("diloco", "streaming_diloco"):
-        world = finished(world_of(base.set({"virtual.slow": (1, 1, 4)}, method=name)))
-        assert {tuple(learners) for learners in contributors(world)} == {(0, 1, 2)}
+@pytest.mark.parametrize("name", ["diloco", "streaming_diloco"])
+@pytest.mark.parametrize(
+    "lag", [{"virtual.slow": (1, 1, 40)}, {"virtual.far_s": (0, 0, 0.3), "topology": "star"}], ids=str
+)
+def test_a_baseline_waits_for_a_slow_or_far_learner(base: RunConfig, name: str, lag: dict[str, Any]) -> None:
+    world = finished(world_of(base.set(lag, method=name)))
+    assert {tuple(learners) for learners in contributors(world)} == {(0, 1, 2)}

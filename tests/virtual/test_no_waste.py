@@ -37,7 +37,10 @@ def test_an_update_that_waits_for_its_fold_is_sent_once(sync_interval, fragments
 
 @pytest.mark.parametrize("kind", ["loss", "kill"])
 def test_an_update_that_was_lost_on_its_way_or_with_its_process_is_sent_again(kind):
-    world = finish(streaming(24, 8, 10), (Fault(kind, 4 * SECOND, learner=1, for_ns=8 * SECOND, share=0.3, seed=2),))
+    world = finish(
+        streaming(24, 8, 10).set(quorum=4, topology="star"),
+        (Fault(kind, 4 * SECOND, learner=1, for_ns=8 * SECOND, share=0.3, seed=2),),
+    )
     updates = list_updates(world)
     assert {peer for peer, *version in updates if updates.count((peer, *version)) > 1} == {process_of(1)}
     assert len(of_kind(world, Kind.MERGED)) == 40

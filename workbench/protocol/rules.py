@@ -12,7 +12,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.utils.stored_versions import check_known
 
-NEWEST = 31
+NEWEST = 32
 """Revision of these machines."""
 FIRST = 0
 """Revision of runs without a recorded number."""

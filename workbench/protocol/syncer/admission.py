@@ -89,9 +89,10 @@ def is_awaited(state: SyncerState, member: Member) -> bool:
     """Return whether the run is in lock step, and its rounds wait for this learner even before it can contribute.
 
     With a sync interval of 1 a learner has work only at the end of its step, so without this wait the fastest one would
-    be merged alone. No round waits for a joiner before its first step, except at the start of the run.
+    be merged alone. With an overlap, a slow learner may not have folded the last version yet. No round waits for a
+    joiner before its first step, except at the start of the run.
     """
-    is_lock_step = state.book.policy.grace == "all" and state.book.learner.lead == 0
+    is_lock_step = state.book.policy.grace == "all" and state.book.learner.lead is not None
     if not is_lock_step:
         return False
     if not member.connected or member.quarantined:
@@ -314,7 +315,11 @@ def pull_limit_ns(state: SyncerState, members: list[Member]) -> int:
     """Return the time that these learners get to answer a PULL.
 
     It is a multiple of their longest average round trip, at least ``pull_limit_min_s``, at most the heartbeat limit.
+    A round that waits for all learners' steps waits as long as it may for their answers, which hold several steps.
     """
+    if state.book.policy.grace == "all" and state.is_in_lock_step and state.fixed.sync_interval > 1:
+        return state.fixed.heartbeat_limit_ns
+
     round_trips_ns = [member.pull_ema for member in members]
     longest_ns = max(round_trips_ns, default=NOT_MEASURED)
     minimum_ns = int(state.book.policy.pull_limit_min_s * SECOND)

@@ -57,7 +57,13 @@ PARENTS = {
     ),
     "global_batch": ParentDesign({"global_batch": 12}, (Fault("kill", 6 * SECOND, learner=2, for_ns=4 * SECOND),)),
     "diloco": ParentDesign(
-        {"method": "diloco", "virtual.bandwidth": 1e5, "virtual.far_s": (0.0, 0.0, 0.1), "merge": "mean"}
+        {
+            "method": "diloco",
+            "topology": "star",
+            "virtual.bandwidth": 1e5,
+            "virtual.far_s": (0.0, 0.0, 0.1),
+            "merge": "mean",
+        }
     ),
     "fedbuff": ParentDesign({"method": "fedbuff", "virtual.slow": (1.0, 1.3, 2.0), "virtual.bandwidth": 5e5}),
     "long_rounds": _in_long_rounds(LongRoundRegime.draw(0, LEARNERS)),
