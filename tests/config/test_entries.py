@@ -163,7 +163,8 @@ def test_a_resume_gives_the_same_live_settings_or_the_same_refusal(seed):
     run = SimpleNamespace(config=stored, header={}, history=history)
 
     try:
-        expected = flatten(stored.set(change))
+        kept = {"topology": stored.topology, "quorum": stored.quorum}  # those of a baseline give way only in a new run
+        expected = flatten(stored.set(kept | change))
     except ConfigError as error:
         with pytest.raises(ConfigError) as refusal:
             replacements(run, None, change)

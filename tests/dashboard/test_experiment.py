@@ -137,7 +137,7 @@ def test_methods_are_swept_against_failure_rates(tmp_path: Path) -> None:
     )
     cells = plan_sweep(tmp_path / "sweep.toml").cells
     assert len(cells) == 8 and {cell.chaos for cell in cells} == {"", "mtbi=9s,kinds=kill"}
-    assert {cell.config.quorum for cell in cells} == {BASE.quorum, BASE.learners}
+    assert {cell.config.grace for cell in cells} == {BASE.grace, "all"}
     for key, values in (("chaos", "none, often"), ("method", "diloco, nope"), ("quorum", "1, 9")):
         assert list(read({**TEXTS, "vary": key, "values of vary": values}, BASE)[1]) == ["values of vary"]
 
@@ -227,7 +227,7 @@ def test_fields_that_a_chosen_method_overrides_have_a_note() -> None:
         "sync_interval": "1",
         "trigger": "variance",
     }
-    assert not {"outer_learning_rate", "quorum", "topology"} & notes.keys()
+    assert not {"outer_learning_rate", "quorum", "work"} & notes.keys()
 
 
 def test_a_question_keeps_its_faults_with_another_preset_and_when_it_is_asked_again(tmp_path, monkeypatch):

@@ -9,6 +9,8 @@ import pytest
 from tests.replay.runs import config_of, live
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 
+LEARNERS = 3
+
 
 def fedasync(x, state, arrivals, tensors):
     ((_, end, age),) = arrivals
@@ -25,8 +27,8 @@ def async_local_sgd(x, state, arrivals, tensors):
     ((start, end, _),) = arrivals
     buffer = state.setdefault("buffer", [])
     buffer.append(start - end)
-    x = x - 0.5 * buffer[-1] / 4
-    if len(buffer) == 4:
+    x = x - 0.5 * buffer[-1] / LEARNERS
+    if len(buffer) == LEARNERS:
         state["m"] = 0.5 * state.get("m", 0.0) + np.mean(state.pop("buffer"), axis=0)
         x = x - 0.5 * 0.5 * state["m"]
     return x
@@ -51,7 +53,7 @@ def heloco(lookahead, state, arrivals, tensors):
     ((start, end, _),) = arrivals
     eta = 0.3
     mu = 0.9
-    rho = 0.5
+    rho = LEARNERS**-0.5
     x = state.get("x", lookahead)
     m = state.get("m", np.zeros_like(lookahead))
     g = rho * np.concatenate([heloco_block((start - end)[tensor], m[tensor]) for tensor in tensors])

@@ -73,7 +73,7 @@ def test_learners_get_the_syncers_bits_under_faults_and_the_run_replays(corpus_p
 def test_live_changes_switch_between_contributions_and_whole_fragments(corpus_path, decoded):
     changes = [(1.0, {"merge": "mean", "outer_learning_rate": 0.5, "codec": "two_bit"}), (2.0, {"outer": "nesterov"})]
     deaf = Fault("cut_down", int(1.2 * SECOND), learner=2, for_ns=2 * SECOND)
-    config = config_with("sparseloco", corpus_path, rounds=14, quorum=2)
+    config = config_with("sparseloco", corpus_path, rounds=14, quorum=2, grace="none")
     run = live(config, [deaf], [*changes, (2.8, {"outer": "sgd"})])
     merges = {r.version: r for r in of_kind(run.records, Kind.MERGED)}
     with_momentum = {version for version, r in merges.items() if r.detail["outer"] == "nesterov"}

@@ -142,7 +142,7 @@ def configs(settings: dict[str, Any], **fixed: Any) -> list[SweepCell]:
 def test_methods_are_compared_on_as_many_steps_and_keep_what_they_leave_open() -> None:
     parallel, diloco, decoupled = configs({"method": ["data_parallel", "diloco", "decoupled"]}, quorum=2, rounds=120)
     assert [cell.config.rounds for cell in (parallel, diloco, decoupled)] == [120, 10, 120]
-    assert [cell.config.quorum for cell in (parallel, diloco, decoupled)] == [1, 4, 2]
+    assert [cell.config.quorum for cell in (parallel, diloco, decoupled)] == [1, 1, 2]
 
 
 @pytest.mark.parametrize(

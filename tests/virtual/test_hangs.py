@@ -29,7 +29,7 @@ def build_world(*faults: Fault, limit_s: float = LIMIT_S, method: str | None = N
     config = config_of({"step_s": STEP_S, "step_model": "fixed"}, learners=2, sync_interval=4, fragments=2, overlap=1)
     config = config.set({"rounds": 45, "quorum": 1, "machine.hang_limit_s": limit_s, **keys})
     if method is not None:
-        config = config.set(method=method).set(rounds=8, sync_interval=4)
+        config = config.set(method=method).set(rounds=8, sync_interval=4, quorum=2)
     return world_of(config, faults)
 
 
@@ -147,7 +147,7 @@ def test_a_run_that_is_resumed_from_its_journal_records_the_end_of_a_hang() -> N
 
 
 def test_diloco_reports_whom_it_waits_for_and_goes_on_after_the_restart() -> None:
-    world = build_world(HANG, limit_s=15.0, method="diloco", quorum=2)
+    world = build_world(HANG, limit_s=15.0, method="diloco")
 
     early = status_at(world, 5.0)
     assert [learner["counts"] for learner in early["learners"].values()] == [True, False]
@@ -169,7 +169,7 @@ def test_a_quorum_that_does_not_need_the_hung_learner_is_not_lost() -> None:
 
 @pytest.mark.parametrize(("limit_s", "has_stalled"), [(500.0, False), (0.0, True)])
 def test_a_run_waits_for_the_end_of_a_hung_process_if_there_is_a_limit(limit_s: float, has_stalled: bool) -> None:
-    world = build_world(HANG, limit_s=limit_s, method="diloco", quorum=2, heartbeat_s=0.9, heartbeat_limit_s=5.0)
+    world = build_world(HANG, limit_s=limit_s, method="diloco", heartbeat_s=0.9, heartbeat_limit_s=5.0)
     stalls = StallDetector(world, model_bytes=1)
     verdicts = []
     for time_s in range(3, 200, 10):

@@ -317,7 +317,7 @@ def pull_limit_ns(state: SyncerState, members: list[Member]) -> int:
     It is a multiple of their longest average round trip, at least ``pull_limit_min_s``, at most the heartbeat limit.
     A round that waits for all learners' steps waits as long as it may for their answers, which hold several steps.
     """
-    if state.book.policy.grace == "all" and state.is_in_lock_step and state.fixed.sync_interval > 1:
+    if state.awaits_all_work:
         return state.fixed.heartbeat_limit_ns
 
     round_trips_ns = [member.pull_ema for member in members]

@@ -36,6 +36,7 @@ from workbench.protocol.syncer import (
     loading_learners,
     membership,
     merging,
+    returning_learners,
     rounds,
     state_transfers,
     updates,
@@ -146,6 +147,7 @@ class SyncerMachine:
             _record_rollback(core, cut, aborted)
             live_settings.fit_quorum(core)
         if reason != "new":
+            returning_learners.expect_all(state, now, is_resume=reason == "resume")
             _recover_rounds(core, uncommitted)
             guards.check_quorum(core)
 
@@ -408,6 +410,9 @@ def _find_next_wake_ns(core: SyncerCore) -> int:
         is_short_of_quorum = state.short_since != UNSET
         if is_short_of_quorum and not state.quorum_lost and not state.ending:
             wake_ns = min(wake_ns, state.short_since + guards.QUORUM_REPORT_DELAY_NS)
+
+    if (returned_by_ns := returning_learners.find_deadline(state, core.now)) is not None:
+        wake_ns = min(wake_ns, returned_by_ns)
 
     timeouts = core.roster.ranking(_timeout_at)
     if timeouts:

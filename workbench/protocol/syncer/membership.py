@@ -11,6 +11,7 @@ from workbench.protocol.syncer import (
     checkpoints,
     guards,
     late_contributions,
+    returning_learners,
     rounds,
     spending,
     state_transfers,
@@ -104,6 +105,7 @@ def _admit(
     """
     member.incarnation += 1
     member.connected = True
+    returning_learners.note_return(core.state, member.learner)
     member.has_stopped = msgspec.UNSET
     member.last_heard = member.metadata_at = core.now
     member.blocked = ["rejoined"] * core.state.fixed.fragments

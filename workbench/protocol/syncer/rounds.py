@@ -27,6 +27,7 @@ from workbench.protocol.syncer import (
     loop_end,
     merging,
     pull_deadlines,
+    returning_learners,
     trigger,
     updates,
 )
@@ -164,7 +165,7 @@ def _advance_from_open(core: SyncerCore, round_: Round) -> bool:
 
 def _advance_from_ready(core: SyncerCore, round_: Round) -> bool:
     """Begin the grace window once the round has its quorum; return whether the round has moved."""
-    if not _has_quorum(core, round_):
+    if returning_learners.find_deadline(core.state, core.now) is not None or not _has_quorum(core, round_):
         return False
 
     round_.state = RoundState.GRACE

@@ -438,6 +438,7 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     spending: Spending | msgspec.UnsetType = msgspec.UNSET  # in a run with a budget, from its first step on
     closing: Closing | msgspec.UnsetType = msgspec.UNSET  # once the budget is spent
     loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
+    returning: dict[int, int] | msgspec.UnsetType = msgspec.UNSET  # by learner, until when a new syncer awaits it
 
     @property
     def budget(self) -> BudgetSettings | None:
@@ -450,6 +451,11 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
         policy = self.book.policy
         awaits_all = policy.grace == "all" or policy.quorum >= self.fixed.learners
         return awaits_all and self.book.learner.lead is not None and self.fixed.pace == "steps"
+
+    @property
+    def awaits_all_work(self) -> bool:
+        """Whether rounds wait for every learner that is alive, and one that is left out would lose several steps."""
+        return self.book.policy.grace == "all" and self.is_in_lock_step and self.fixed.sync_interval > 1
 
     @property
     def joint_steps(self) -> float:
@@ -559,6 +565,8 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
     if state.loading is not msgspec.UNSET:
         for signs in state.loading.values():
             move(signs, "first_sign_at", "last_sign_at")
+    if state.returning is not msgspec.UNSET:
+        state.returning = {learner: moved(at) for learner, at in state.returning.items()}
     if state.checkpoint is not None:
         move(state.checkpoint, "started_at")
         for part in state.checkpoint.parts.values():
