@@ -57,7 +57,11 @@ def test_a_diverged_run_exits_with_1_and_replays(config: RunConfig, tmp_path: Pa
 @pytest.mark.parametrize("fault", [{"kind": "kill", "down_s": 0}, {"kind": "cut", "for_s": 0}], ids=str)
 def test_a_quorum_that_is_lost_for_good_stalls(config: RunConfig, tmp_path: Path, fault: dict[str, Any]) -> None:
     with pytest.raises(RunFailed) as failure:
-        train_virtual(config.set(method="diloco"), tmp_path / "run", [{**fault, "learner": 1, "at_merge": 3}])
+        train_virtual(
+            config.set(method="diloco", quorum=config.learners),
+            tmp_path / "run",
+            [{**fault, "learner": 1, "at_merge": 3}],
+        )
     assert (failure.value.outcome, failure.value.run.merges) == ("stalled", 3)
 
 

@@ -266,6 +266,7 @@ def test_an_opt_state_that_describes_its_learners_data_survives_a_kill_in_a_chec
     def train_sites(name, faults, recovery):
         parts = {"model": make_regression, "data": draw_site, "inner.optimizer": control_variates}
         settings = {"learners": 4, "sync_interval": 8, "rounds": 24, "checkpoint_every": 1, "recovery": recovery}
+        settings["quorum"] = 4  # each merge has all sites
         run = wb.train_virtual(out=tmp_path / name, method="local_sgd", faults=faults, **parts, **settings)
         return run.tape.wb.summary()["val_loss_last"]
 
