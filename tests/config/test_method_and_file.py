@@ -42,7 +42,7 @@ def test_the_config_of_the_first_release_is_switched(file):
         (member,) = [name for name in archive.getnames() if name.endswith("kills/config.toml")]
         file.write_bytes(archive.extractfile(member).read())
     config = load(toml=file, method="diloco")
-    assert (config.quorum, config.fragments, config.merge, config.rounds) == (3, 1, "mean", 24)
+    assert (config.quorum, config.fragments, config.merge, config.rounds) == (1, 1, "mean", 24)
 
 
 def test_train_switches_a_stored_config_and_says_what_changed(file, capsys):
@@ -50,13 +50,13 @@ def test_train_switches_a_stored_config_and_says_what_changed(file, capsys):
     assert main(["train", "--config", str(file), "--method", "diloco", "--set", "merge=rda", "--keys", "--json"]) == 0
     captured = capsys.readouterr()
     rows = json.loads(captured.out)
-    assert {key: (rows[key]["value"], rows[key]["from"]) for key in ("quorum", "rounds", "merge", "learners")} == {
-        "quorum": (8, "method diloco"),
+    assert {key: (rows[key]["value"], rows[key]["from"]) for key in ("grace", "rounds", "merge", "learners")} == {
+        "grace": ("all", "method diloco"),
         "rounds": (20, "method diloco"),
         "merge": ("rda", "command line"),
         "learners": (8, str(file)),
     }
-    assert_mentions(captured.err, "diloco", str(file), "rounds = 20", "quorum = 8")
+    assert_mentions(captured.err, "diloco", str(file), "rounds = 20", "grace = all")
 
 
 def test_a_method_added_to_a_stored_config_switches_it_on_every_route(file):
@@ -108,7 +108,7 @@ def test_a_short_file_of_another_method_is_switched(text, file):
 def test_a_short_file_need_not_be_possible_before_the_switch(file):
     file.write_text("sync_interval = 8\nquorum = 6")
     config = load(toml=file, method="diloco", learners=6)
-    assert (config.sync_interval, config.fragments, config.quorum) == (8, 1, 6)
+    assert (config.sync_interval, config.fragments, config.learners) == (8, 1, 6)
 
 
 @pytest.mark.parametrize(
@@ -134,8 +134,7 @@ def test_a_sweep_of_methods_is_not_tuned_by_the_config_that_it_starts_from(store
     file.write_text(f"seeds = 1\n{to_toml(config)}\n[sweep]\nmethod = {list(TARGETS)}\n")
     spelled_out = {key: value for key, (_, value) in diff(RunConfig(), config).items()}
     for plan in (plan_sweep(file), plan_sweep({"method": TARGETS}, seeds=1, **spelled_out)):
-        cells = plan.released.cells  # before a baseline gets its ring
-        assert [cell.config for cell in cells] == [BASE.set(method=method) for method in TARGETS]
+        assert [cell.config for cell in plan.cells] == [BASE.set(method=method) for method in TARGETS]
 
 
 @pytest.mark.parametrize(

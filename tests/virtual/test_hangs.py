@@ -29,7 +29,7 @@ def build_world(*faults: Fault, limit_s: float = LIMIT_S, method: str | None = N
     config = config_of({"step_s": STEP_S, "step_model": "fixed"}, learners=2, sync_interval=4, fragments=2, overlap=1)
     config = config.set({"rounds": 45, "quorum": 1, "machine.hang_limit_s": limit_s, **keys})
     if method is not None:
-        config = config.set(method=method).set(rounds=8, sync_interval=4)
+        config = config.set(method=method).set(rounds=8, sync_interval=4, quorum=2)
     return world_of(config, faults)
 
 

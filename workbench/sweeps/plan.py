@@ -88,9 +88,10 @@ class SweepPlan(NamedTuple):
     study : str
         Name of one of the paper's studies, such as ``paper/failures``; empty for any other sweep.
     released : SweepPlan or None
-        The plan that earlier releases made for the same spec. It serves only to read what those have stored.
+        The plan that earlier releases made for the same spec. It serves only to read what those have stored, and may
+        have a ``released`` plan of its own.
     unequal : SweepPlan or None
-        The plan before its runs got one length and one clipping, as later releases made it; None if it is the same.
+        The plan before its runs got one length and one clipping; None if it is the same.
     """
 
     axes: list[SweepAxis]
@@ -207,8 +208,12 @@ class SweepPlan(NamedTuple):
             write_corpus(DICTIONARY, folder)
 
     def _list_earlier_plans(self) -> list[SweepPlan]:
-        """Return the other plans that earlier releases made for this sweep."""
-        plans = [plan for plan in (self.unequal, self.released) if plan is not None]
+        """Return the other plans under which this sweep may have been stored, the newest first."""
+        plans = [] if self.unequal is None else [self.unequal]
+        released = self.released
+        while released is not None:
+            plans.append(released)
+            released = released.released
         return [plan for plan in plans if (plan.cells, plan.searches) != (self.cells, self.searches)]
 
     def _find_replaced_cells(self, out: Path) -> list[SweepCell]:

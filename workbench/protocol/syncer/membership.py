@@ -12,6 +12,7 @@ from workbench.protocol.syncer import (
     dealing,
     guards,
     late_contributions,
+    returning_learners,
     rounds,
     spending,
     state_transfers,
@@ -106,6 +107,7 @@ def _admit(
     """
     member.incarnation += 1
     member.connected = True
+    returning_learners.note_return(core.state, member.learner)
     member.has_stopped = msgspec.UNSET
     member.last_heard = member.metadata_at = core.now
     member.blocked = ["rejoined"] * core.state.fixed.fragments
