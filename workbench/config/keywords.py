@@ -573,8 +573,8 @@ class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     data_custom: Any
     """custom batches, as FILE.py:NAME: a function (seed, learner, n)"""
     data_shared: Literal["none", "learners", "validation", "all"] | str
-    """who gets the same data from a data function or a script on purpose: learners, among each other; validation,
-    with training; or all"""
+    """who gets the same data on purpose: learners, from a data function or a script; validation, with training; or
+    all"""
     data_tokenizer: Text
     """hf:OWNER/NAME, a tokenizer.json, or a folder with one; empty: text is read as bytes"""
     data_bos_token: Text

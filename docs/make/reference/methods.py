@@ -126,7 +126,7 @@ weights of a star. A verdict on `bytes` reads it, and names the topology of each
 merge, before that merge's exchange. All methods but `data_parallel` begin with a download of the initial weights.
 
 **Baselines.** `data_parallel` trains in one process, but each step waits for the slowest of its M learners, and pays a
-ring over them that no backward pass hides. Faults of links do not reach that ring. In practice these methods all-reduce
+ring over them that no backward pass hides. In practice these methods all-reduce
 too: {baselines}.
 So they have `topology=ring` in virtual time: alone, in a sweep and in a what-if. It gives way to a star for what only a
 syncer can do, such as a codec, another merge rule or a limit on the syncer's link. A sweep refuses to give a method its
