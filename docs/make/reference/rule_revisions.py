@@ -19,8 +19,8 @@ made it. [Compatibility](compatibility.md#runs-of-earlier-rules) says what holds
 
 Unlike revision 31, which 0.23.0 to 0.26.0 have, it [guards](../design/protocol.md#guards) every lone contribution, and
 judges norms before a correction. Its merges [protect statistics](custom-code.md#statistics) under a custom rule too.
-A round in lock step waits for slow, far and returning learners, and the syncer [deals](../design/protocol.md#epochs) the
-unread sequences of a budget of epochs.
+A round in lock step waits for slow, far and returning learners, and the syncer [deals](../design/protocol.md#epochs)
+the unread sequences of a budget of epochs.
 
 ## The inner step
 
