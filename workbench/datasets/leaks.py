@@ -42,7 +42,7 @@ DOCUMENT_WINDOWS_MAX = 4
 """Longest document or line that is searched whole [windows]."""
 PERIODIC_WINDOWS = 1 << 14
 DISTINCT_SHARE_MIN = 0.25
-"""Share of the first windows of the validation set that differ from each other, unless it is periodic."""
+"""Share of the first windows of the training set that differ from each other, unless it is periodic."""
 BATCH_TOKENS = 1 << 17
 FILTER_BITS = 22
 BASE = 0x9E3779B97F4A7C15
@@ -63,7 +63,7 @@ def check_leak(corpus: Corpus, config: RunConfig) -> None:
     if data.source != "path" or data.custom or data.files == "pictures" or shares(config, VALIDATION_SET):
         return
     leak = find_leak(corpus, data)
-    if leak.share < SHARE_MIN or _is_periodic(corpus.heldout):
+    if leak.share < SHARE_MIN or _is_periodic(corpus.train):
         return
     ends = "the end of " if corpus.heldout.files.starts.any() else ""
     raise ConfigError(
@@ -75,10 +75,10 @@ def check_leak(corpus: Corpus, config: RunConfig) -> None:
     )
 
 
-def _is_periodic(validation: TokenStream) -> bool:
+def _is_periodic(train: TokenStream) -> bool:
     """Return whether a text mostly repeats itself. No part of such made-up text is new, so none could be held out."""
-    starts = np.arange(min(validation.size - WINDOW_MIN, PERIODIC_WINDOWS))
-    windows = validation.windows(starts, WINDOW_MIN)
+    starts = np.arange(min(train.size - WINDOW_MIN, PERIODIC_WINDOWS))
+    windows = train.windows(starts, WINDOW_MIN)
     return len(np.unique(windows, axis=0)) < DISTINCT_SHARE_MIN * len(windows)
 
 
