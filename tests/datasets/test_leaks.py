@@ -1,6 +1,7 @@
 """Validation text that is also trained on is found and refused before training."""
 
 import lzma
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -103,6 +104,17 @@ def test_a_second_start_is_refused_without_searching_until_the_corpus_changes(ov
 def test_text_that_only_repeats_itself_passes(tmp_path):
     assert leak_in(tmp_path, {"text.txt": b"one two three four five six seven " * 900}).share > 0.9
     check(config_of(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("words_in_line", "period", "is_refused"), [(14, 8, False), (14, 2, True), (100, 8, True)], ids=str
+)
+def test_the_end_of_a_file_may_repeat_some_short_lines_but_no_long_ones(words_in_line, period, is_refused, tmp_path):
+    lines = texts(word_ids(100_000 // words_in_line, words_in_line))
+    lines[::period] = [lines[0]] * len(lines[::period])
+    assert leak_in(tmp_path, {"code.txt": "\n".join(lines).encode()}).share > leaks.SHARE_MIN
+    with pytest.raises(wb.ConfigError) if is_refused else nullcontext():
+        check(config_of(tmp_path))
 
 
 @pytest.mark.parametrize("start", [wb.launch, wb.train_virtual])

@@ -31,6 +31,10 @@ REVISION = 1
 """Part of the key of a cached result; it goes up with every change to the search."""
 SHARE_MIN = 0.05
 """Share from which a leak is refused. Clean text repeats some of its phrases, headers and licences."""
+PHRASES_SHARE_MAX = 0.25
+"""Share of the ends of files that may be repeated phrases and lines. Python libraries have up to 0.21."""
+COPY_WINDOWS = 4
+"""Length from which a repeated passage is a copy, and no phrase [windows]."""
 PLACES = 1024
 """Number of sampled places: the standard error of a share is at most 0.016."""
 WINDOWS = ((7.0, 32), (5.5, 64), (0.0, 128))
@@ -65,7 +69,12 @@ def check_leak(corpus: Corpus, config: RunConfig) -> None:
     leak = find_leak(corpus, data)
     if leak.share < SHARE_MIN or _is_periodic(corpus.heldout):
         return
-    ends = "the end of " if corpus.heldout.files.starts.any() else ""
+    holds_out_ends = corpus.heldout.files.starts.any()
+    if holds_out_ends and leak.share < PHRASES_SHARE_MAX:  # the user can remove copies, but not a language's idioms
+        leak = find_leak(corpus, data, windows=COPY_WINDOWS)
+        if leak.share < SHARE_MIN:
+            return
+    ends = "the end of " if holds_out_ends else ""
     raise ConfigError(
         f"{leak.share:.0%} of the validation set ({ends}{_listed(leak.validation_files)}) is also in the training set "
         f"({_listed(leak.training_files)}), so the validation loss would be too low; remove the duplicates, or hold "
@@ -87,13 +96,13 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:3]) + more
 
 
-def find_leak(corpus: Corpus, config: DataConfig) -> Leak:
-    """Search the training set for a sample of the validation set, unless the cache has the result for these tokens."""
+def find_leak(corpus: Corpus, config: DataConfig, windows: int = 1) -> Leak:
+    """Search the training set for passages of some ``windows`` from the validation set; the result is cached."""
     contents = [(stream.files.names, stream.digests.tolist()) for stream in (corpus.train, corpus.heldout)]
-    path = cache_path(["leak", REVISION, contents, config.tokenizer, config.eos_token], ".json")
+    path = cache_path(["leak", REVISION, contents, config.tokenizer, config.eos_token, windows], ".json")
     if (cached := read_json(path)) is not None:
         return Leak(*cached)
-    leak = _search(corpus.train, corpus.heldout, _separators(corpus, config))
+    leak = _search(corpus.train, corpus.heldout, _separators(corpus, config), windows)
     with contextlib.suppress(OSError):  # a read-only home costs only time
         write_entry(path, json.dumps(leak).encode())
     return leak
@@ -154,10 +163,10 @@ class Sample(NamedTuple):
     files: np.ndarray
 
 
-def _search(train: TokenStream, validation: TokenStream, separators: Sequence[int]) -> Leak:
+def _search(train: TokenStream, validation: TokenStream, separators: Sequence[int], windows: int) -> Leak:
     if not validation.size:
         return Leak(0.0, [], [])
-    window = _window_length(validation)
+    window = windows * _window_length(validation)
     sample = _sample(validation, window, separators)
     hashes, hash_indices = np.unique(sample.hashes, return_inverse=True)
     sources = _training_files_with(hashes, train, window, separators)[hash_indices]
