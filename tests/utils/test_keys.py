@@ -54,6 +54,8 @@ ORDINARY = """
 --use_auth_token --lr 0.1 --use-auth-token True --no-auth data.txt --password-file pw.txt --api-key-env MY_VAR
 --out gpt2_124M_H30_M4_lr6e-4_s0 --exp DiLoCo_M8_H100_lr4e-4_150M --wandb_run llama3_8B_lr3e-4_bs256_H100x8
 --chosen_key chosen --monitor_key val/loss data.reward_fn_key=data_source --ckpt_key ema --placeholder_token cat
+--T-token=0.7 --noise-token NOISE model.cond_stage_key=caption data.src_key=source save_dir_key=lambda --n_key 2048
+--layer_key model.layers.0.self_attn.q_proj.weight key="params-decoder-layers_0-kernel" moe_key="Llama4MoEBlock_0"
 mkdir -p out; srun -p gpu -u python -u train.py -p 0.9
 --model Qwen/Qwen3-30B-A3B-Instruct-2507 --revision 607a30d783dfa663caf39e06633721c8d4cfcd7e --out {folder}
 --data https://host.invalid:8080/a@b?split=train ssh://git@host.invalid/x task-specific-finetuning-run

@@ -23,11 +23,12 @@ _ORDINARY = re.compile(
     r"^no "
     r"|\b(?:dir|env|file|len|length|name|path|size|stdin|type|var)$"
     r"|\b(?:bos|class|cls|end|eod|eos|eot|first|image|last|mask|max|min|n|new|next|num|pad|padding|per|sep|special"
-    r"|start|stop|unk|initializer|middle|placeholder|prefix|suffix|total) token$"
+    r"|start|stop|unk|initializer|middle|placeholder|prefix|suffix|total"
+    r"|blank|drop|instruction|lang|noise|think|vision) token$"
     r"|\b(?:answer|cache|column|content|d|data|dataset|dict|group|image|input|json|jsonl|label|loss|metric|model"
     r"|output|primary|prng|prompt|public|random|response|rng|sort|source|split|state|target|text"
     r"|attn|caption|chosen|ckpt|completion|dropout|eval|feature|fn|mask|messages|monitor|params|question|rejected"
-    r"|reward|seed|train|val) key$"
+    r"|reward|seed|train|val|cond|dir|n|src|stage|tgt) key$"
 )
 
 
@@ -38,6 +39,12 @@ def names_key(name: str) -> bool:
     [True, True, False, False, False]
     """
     return _names_key(name[-NAME_LENGTH_MAX:])
+
+
+def may_name_dict_key(name: str) -> bool:
+    """Return whether a name may as well mean the key of a dict, as ``layer_key`` does and ``api_key`` does not."""
+    words = _split_words(name[-NAME_LENGTH_MAX:])
+    return words.endswith("key") and not _ANYWHERE.search(words)
 
 
 def find_variable_keys() -> dict[str, str]:
@@ -54,5 +61,9 @@ def find_variable_keys() -> dict[str, str]:
 
 @functools.lru_cache(maxsize=4096)
 def _names_key(name: str) -> bool:
-    words = " ".join(_WORD.findall(name)).lower()
+    words = _split_words(name)
     return bool(_ANYWHERE.search(words) or _AT_END.search(words)) and not _ORDINARY.search(words)
+
+
+def _split_words(name: str) -> str:
+    return " ".join(_WORD.findall(name)).lower()

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from itertools import pairwise
 
-from workbench.utils.keys.names import names_key
+from workbench.utils.keys.names import may_name_dict_key, names_key
 
 WORD_END = "\0"
 PLACEHOLDER = re.compile(r"\{key:([A-Za-z_][A-Za-z0-9_]{2,})\}")
@@ -51,9 +51,11 @@ _BARE = re.compile(
     rf"""(?:[^\s\0"'{_PUNCTUATION}]|\\ |[{_PUNCTUATION}](?![\s\0"'{_PUNCTUATION}]|$|[\w.-]{{1,40}}[=:]))*+"""
 )
 _BEFORE_PROGRAM = re.compile(r"\0-[a-z]{0,3}c\0$")
-_NO_KEY = re.compile(r"|(?i:true|false|none|null)|\d{1,3}|<[^<>]*>|\$[A-Z_]+|\$[({].*|\{\w+\}|\(.*\)")
+_NO_KEY = re.compile(r"|(?i:true|false|none|null)|\d{1,3}|\d?\.\d{1,4}|<[^<>]*>|\$[A-Z_]+|\$[({].*|\{\w+\}|\(.*\)")
 _NUMBER = re.compile(r"-?[\d.]+(?:e[+-]?\d+)?")
 _FIELD = re.compile(r"[a-z_./]{1,24}")
+_TENSOR_NAME = re.compile(r"(?=.*[._/]\d)(?:(?:[A-Za-z]{1,24}+(?:\d[A-Za-z]{0,16}+)?|\d{1,2})(?:[._/-]|\Z))++")
+"""Words and at least one index, as in ``layers.0.mlp`` or ``MoeBlock_0``."""
 
 _GAP = r"[ \0]"
 _WORDS = r"[^\n;|&]{0,200}?"
@@ -150,6 +152,8 @@ def _find_value(text: str, start: int, extent: re.Pattern[str]) -> KeySpan:
 
 def _is_key(name: str, value: str, kind: TextKind) -> bool:
     if name.lstrip("-") == "key" and _FIELD.fullmatch(value):  # of a dict, as in key="loss"
+        return False
+    if may_name_dict_key(name) and _TENSOR_NAME.fullmatch(value):
         return False
     if kind is not TextKind.COMMAND and _NUMBER.fullmatch(value):
         return False
