@@ -116,7 +116,9 @@ def test_several_values_or_seeds_become_a_sweep_whose_results_fill(tmp_path: Pat
     assert (verdict.better, verdict.between, verdict.variable) == ("rda", ("rda", "mean"), "val_loss")
     assert verdict.difference == pytest.approx(-0.16 / 3)
     assert_mentions(str(verdict), "rda", "ahead", "mean", " 0.053 ± 0.014 nats")
-    assert table_html(data).count("background: color-mix") == 6
+    assert table_html(data, findings=[verdict.finding]).count("background: color-mix") == 6
+    unfair_table = table_html(data, findings=[verdict.finding._replace(unfair=("schedule_stages",))])
+    assert "1.4900" in unfair_table and "color-mix" not in unfair_table
 
 
 def test_an_uploaded_text_stays_in_its_folder(tmp_path: Path) -> None:

@@ -265,7 +265,8 @@ class StudyView:
         if not self._tabs.layout.visible and not is_map(results.runs):  # the seeds of a map stay folded
             self._tabs.choose(RUNS)
         self._tabs.layout.visible = True
-        self._table.object = join([table_html(results.runs, self._link), self._next_steps_html()])
+        findings = [*results.answers, *(trend.finding for trend in results.trends)]
+        self._table.object = join([table_html(results.runs, self._link, findings), self._next_steps_html()])
         recorded_groups = {}
         for labels, seeds in combinations(results.runs):
             if folders := list_recorded_folders(seeds):

@@ -105,11 +105,16 @@ def answers_html(answers: Sequence[Finding]) -> str:
     return join(style.finding_html(answer) for answer in without_repeats(list(answers)))
 
 
-def table_html(results: xr.Dataset, link: LinkBuilder = lambda _: "") -> str:
-    """Return the validation losses: a row for each combination, its mean, and a column for each seed."""
+def table_html(results: xr.Dataset, link: LinkBuilder = lambda _: "", findings: Sequence[Finding] = ()) -> str:
+    """Return the validation losses: a row for each combination, its mean, and a column for each seed.
+
+    Low losses are shaded, unless one of the ``findings`` says that the runs do not compare.
+    """
     losses = results["val_loss"].values
     finite_losses = losses[np.isfinite(losses)]
-    loss_range = (finite_losses.min(initial=math.inf), finite_losses.max(initial=-math.inf))
+    loss_range = None
+    if finite_losses.size and not any(finding.unfair or finding.not_comparable for finding in findings):
+        loss_range = (finite_losses.min(), finite_losses.max())
 
     rows = []
     for labels, runs in combinations(results):
@@ -147,7 +152,7 @@ def _explain_table(results: xr.Dataset) -> str:
     return " ".join(sentences).strip()
 
 
-def _render_run_cell(run: xr.Dataset, loss_range: tuple[float, float], link: LinkBuilder) -> str:
+def _render_run_cell(run: xr.Dataset, loss_range: tuple[float, float] | None, link: LinkBuilder) -> str:
     """Return the cell of one run, linked to its page: its loss, or else how it ended.
 
     ``loss_range`` has the table's lowest loss, which is shaded most, and its highest, which is not shaded.
@@ -160,12 +165,15 @@ def _render_run_cell(run: xr.Dataset, loss_range: tuple[float, float], link: Lin
         failure = run["failure"].item()
         return html(t'<td class="num" title="{failure}">{_link_to_runs(outcome, run, link)}</td>')
 
+    loss_link = _link_to_runs(f"{loss:.4f}", run, link)
+    if loss_range is None:
+        return html(t'<td class="num">{loss_link}</td>')
+
     lowest, highest = loss_range
     strength = 0.0
     if highest > lowest:
         strength = STRONGEST * (highest - loss) / (highest - lowest)
     shade = f"background: color-mix(in srgb, {style.PAST} {strength:.0f}%, transparent)"
-    loss_link = _link_to_runs(f"{loss:.4f}", run, link)
     return html(t'<td class="num" style="{shade}">{loss_link}</td>')
 
 
