@@ -185,6 +185,19 @@ def test_a_cell_of_a_trainers_log_with_two_readings_is_refused(text, named, tmp_
     assert named in str(caught.value)
 
 
+@pytest.mark.parametrize("zones", [("+02:00", ""), ("", "Z"), ("+02:00", "Z"), ("", "")])
+def test_all_files_of_an_import_name_their_zone_or_none(zones, tmp_path):
+    files = [tmp_path / "a.csv", tmp_path / "b.csv"]
+    for loss, (file, zone) in enumerate(zip(files, zones, strict=True)):
+        file.write_text(f"step,time,loss\n1,2024-02-01T10:00{zone},{loss}\n2,2024-02-01T10:01{zone},{loss}\n")
+    if zones.count("") == 1:
+        with pytest.raises(TapeError, match=f"{files[zones.index('')].name}, line 2"):
+            wb.import_logs(files, None, tmp_path / "run")
+        assert not (tmp_path / "run").exists()
+    else:
+        assert wb.import_logs(files, None, tmp_path / "run").steps == 4
+
+
 @pytest.mark.parametrize(
     ("times", "flags", "gap_s"),
     [(("01/02/2024", "02/02/2024"), ["--date-order", "dmy"], 86_400), (("900", "1.200"), ["--decimal", ","], 300)],

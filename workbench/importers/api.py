@@ -11,6 +11,7 @@ import numpy as np
 import xxhash
 
 from workbench.algorithms.digest import digest
+from workbench.importers.dates import ask_for_zone
 from workbench.importers.detect_fields import DetectedFields, recognise
 from workbench.importers.field_map import ISO, MEANINGS, LogMap, find_logs, load_map
 from workbench.importers.notation import NO_NOTATION, Notation
@@ -154,7 +155,7 @@ def import_logs(
     and skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
     stops the import with its file and line. Hidden files and folders are skipped.
 
-    Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. If no time of a
+    Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. If no time of any
     file has a zone, they are read as UTC. The importer derives the following from the lines:
 
     - If only every n-th step has a line, steps are counted from their step numbers. Each row of ``tape["steps"]`` is
@@ -239,7 +240,17 @@ def _read_logs(
         counts = read_log(log, number, detected.log_map, replica, lines)
         sources.append(_LogSource(log=log, detected=detected, digest=digests[log.path], counts=counts))
         done_bytes += log.path.stat().st_size
+    _check_zones(sources)
     return sources
+
+
+def _check_zones(sources: list[_LogSource]) -> None:
+    """Refuse dates without a zone beside a log that names one: read as UTC, they may be hours apart from its lines."""
+    with_zone = next(filter(None, (source.counts.with_zone for source in sources)), None)
+    for log, detected, _, counts in sources:
+        if with_zone and counts.without_zone:
+            note = ask_for_zone(counts.without_zone, with_zone)
+            raise TapeError(note.describe(log.path, detected.log_map.time, log.counted_as))
 
 
 def _choose_fields(log: LogFile, log_map: LogMap | None) -> DetectedFields:

@@ -47,7 +47,7 @@ class DateReader:
         self._first_ambiguous: CellNote | None = None
         self._is_dotted = False
         self._used_day_first: bool | None = None
-        self._first_times: dict[bool, CellNote] = {}  # by whether they name their zone
+        self.first_times: dict[bool, CellNote] = {}  # by whether they name their zone
         # of dates with a year of two digits
         self._first_short: CellNote | None = None
         self._leading_numbers: set[str] = set()
@@ -84,8 +84,8 @@ class DateReader:
 
     def observe_zone(self, text: str, line: int, has_zone: bool) -> None:
         """Remember the first time that names its zone, and the first that does not."""
-        if has_zone not in self._first_times:
-            self._first_times[has_zone] = CellNote(line, text, "")
+        if has_zone not in self.first_times:
+            self.first_times[has_zone] = CellNote(line, text, "")
 
     def read(self, texts: Sequence[str], lines: Sequence[int]) -> pd.Series:
         """Return dates of one spelling in UTC; `CellError` for the first text that is no date, or has another."""
@@ -115,9 +115,8 @@ class DateReader:
         knows_order = self.order in _DAY_OR_MONTH or self._proofs or self._is_dotted
         if self._first_ambiguous is not None and not knows_order:
             return _ask_for_order(self._first_ambiguous, *_DAY_OR_MONTH)
-        if len(self._first_times) == 2:  # if no time has a zone, their differences need none
-            with_zone = self._first_times[True].cell[:40]
-            return self._first_times[False]._replace(advice=f"expected its zone, since others have one: {with_zone!r}")
+        if len(self.first_times) == 2:  # if no time has a zone, their differences need none
+            return ask_for_zone(self.first_times[False], self.first_times[True])
         return None
 
     def _may_begin_with_year(self) -> bool:
@@ -132,6 +131,10 @@ def _ask_for_order(date: CellNote, *orders: str) -> CellNote:
     flags = " or ".join(f"--date-order {order}" for order in orders)
     advice = f"the file does not show the order of its dates; type {flags} (in Python, date_order=...)"
     return date._replace(advice=advice, option="date_order")
+
+
+def ask_for_zone(without_zone: CellNote, with_zone: CellNote) -> CellNote:
+    return without_zone._replace(advice=f"expected its zone, since others have one: {with_zone.cell[:40]!r}")
 
 
 def two_spellings(line: int, cell: Any, first: Any) -> CellError:

@@ -39,7 +39,8 @@ class LineCounts(NamedTuple):
     """Lines of a file.
 
     Those ``skipped`` report nothing that the map names, one ``torn`` was cut off by a crash, those ``damaged`` are no
-    JSON and were passed over. ``notes`` are for readers of the tape.
+    JSON and were passed over. ``notes`` are for readers of the tape. ``with_zone`` and ``without_zone`` are the first
+    dates of their kind.
     """
 
     lines: int
@@ -48,6 +49,8 @@ class LineCounts(NamedTuple):
     damaged: int = 0
     first_damaged: str = ""
     notes: tuple[str, ...] = ()
+    with_zone: CellNote | None = None
+    without_zone: CellNote | None = None
 
 
 def check_files(files: Sequence[Path]) -> None:
@@ -122,6 +125,8 @@ def read_log(log: LogFile, file: int, log_map: LogMap, replica: str, lines: LogL
         damaged=log.damaged,
         first_damaged=log.first_damaged,
         notes=reader.notes(),
+        with_zone=reader.dates.first_times.get(True),
+        without_zone=reader.dates.first_times.get(False),
     )
 
 
