@@ -68,6 +68,16 @@ def save_qwen_tokenizer(path):
     return str(path)
 
 
+def save_other_tokenizer(path):
+    """Save a tokenizer that has a token for ``12``, which Qwen splits into its digits."""
+    symbols = [*sorted(pre_tokenizers.ByteLevel.alphabet()), "<|endoftext|>", "12"]
+    tokenizer = Tokenizer(models.BPE({symbol: index for index, symbol in enumerate(symbols)}, [("1", "2")]))
+    tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
+    tokenizer.add_special_tokens(["<|endoftext|>"])
+    tokenizer.save(str(path))
+    return str(path)
+
+
 @pytest.fixture(scope="module")
 def tuned(tmp_path_factory):
     """For each family its source, a run from it, that run's export, and what transformers makes of both folders."""
@@ -92,10 +102,14 @@ def tuned(tmp_path_factory):
     config = from_toml(run.tape.attrs["config"])
     batches = DataLoader(config, open_text(config.data, run.path)).validation_batches()
     folders = [folder for case in cases.values() for folder in (case.source, case.export)]
-    outputs = iter(transformers_outputs(folders, PROMPT, batches))
+    other = {"model": str(root / "qwen2"), "data.tokenizer": save_other_tokenizer(root / "other.json")}
+    other |= {"model.from_scratch": True}
+    other_export = wb.export(wb.train_virtual(out=root / "other-run", **settings, **other).path, "hf", root / "other")
+    outputs = iter(transformers_outputs([*folders, other_export], PROMPT, batches))
     for case in cases.values():
         case.of_source = next(outputs)
         case.of_export = next(outputs)
+    cases["qwen2"].of_other_tokenizer = next(outputs)
     return cases
 
 
@@ -143,6 +157,11 @@ def test_the_export_keeps_generation_and_tokenizer_settings(family, tuned):
     assert case.of_export["tokenizer"] == case.of_source["tokenizer"]
     assert case.of_export["tokenizer"]["model_max_length"] == 512
     assert case.of_export["ids"] == case.of_source["ids"]
+
+
+def test_transformers_takes_the_tokenizer_of_a_qwen2_that_was_trained_with_another(tuned, tmp_path):
+    trained_ids = Tokenizer.from_file(save_other_tokenizer(tmp_path / "other.json")).encode(PROMPT).ids
+    assert tuned["qwen2"].of_other_tokenizer["ids"] == trained_ids != tuned["qwen2"].of_export["ids"]
 
 
 @each_family

@@ -2,7 +2,6 @@
 
 import errno
 import json
-import logging
 import os
 import shutil
 from pathlib import Path
@@ -32,9 +31,14 @@ from workbench.models.hf_layout import PREFIXES, hf_name, is_transposed
 from workbench.tape.checkpoints.weights import RunWeights, save_tensors
 from workbench.utils.orbax_errors import orbax_errors
 
-logger = logging.getLogger(__name__)
+TOKENIZER_MODULE = "tokenization_as_trained"
+TOKENIZER_SOURCE = """from transformers import PreTrainedTokenizerFast
 
-HF_FILES = (*FILES, TOKENIZER_CONFIG, GENERATION_CONFIG)
+
+class TokenizerAsTrained(PreTrainedTokenizerFast):
+    pass
+"""
+HF_FILES = (*FILES, TOKENIZER_CONFIG, GENERATION_CONFIG, f"{TOKENIZER_MODULE}.py")
 QWEN2_PATTERN = (
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 )
@@ -53,9 +57,7 @@ def write_hf(weights: RunWeights, out: Path, run_folder: Path | None, tokenizer_
     tokenizer = run_tokenizer(weights.config, run_folder, tokenizer_name)
     config = _gpt2_config(model) if model.kind == "gpt2" else _decoder_config(model)
     warn_if_out_of_reach(model)
-    _write_tokenizer(tokenizer, weights.config, out)
-    if config["model_type"] == "qwen2":
-        _warn_unless_qwen2_tokenizer(out / TOKENIZER)
+    _write_tokenizer(tokenizer, weights.config, config["model_type"], out)
     _write_json(out / CONFIG, {**config, **_special_token_ids(model, tokenizer), "torch_dtype": "float32"})
     if origin_file(model, CONFIG):
         _write_json(out / GENERATION_CONFIG, generation_settings(model, tokenizer.eos_id))
@@ -97,7 +99,7 @@ def _gpt2_config(model: ModelConfig) -> dict[str, Any]:
     }
 
 
-def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None:
+def _write_tokenizer(source: RunTokenizer, config: RunConfig, model_type: str, out: Path) -> None:
     tokenizer = source.tokenizer
     (out / TOKENIZER).write_text(tokenizer.to_str(), encoding="utf-8")
     settings = {
@@ -114,16 +116,17 @@ def _write_tokenizer(source: RunTokenizer, config: RunConfig, out: Path) -> None
     # From these keys transformers may rebuild the template of tokenizer.json.
     as_trained = {"add_bos_token": source.bos_id is not None, "add_eos_token": False}
     settings |= {key: value for key, value in as_trained.items() if key in settings}
+    if model_type == "qwen2" and not _splits_as_qwen(out / TOKENIZER):
+        # For this type AutoTokenizer ignores tokenizer_class and splits text as Qwen does, unless there is an auto_map.
+        # Only with trust_remote_code does it import the module, whose class does the same.
+        settings["auto_map"] = {"AutoTokenizer": [None, f"{TOKENIZER_MODULE}.TokenizerAsTrained"]}
+        (out / f"{TOKENIZER_MODULE}.py").write_text(TOKENIZER_SOURCE, encoding="utf-8")
     _write_json(out / TOKENIZER_CONFIG, settings)
 
 
-def _warn_unless_qwen2_tokenizer(path: Path) -> None:
-    pre_tokenizer = json.loads(path.read_bytes())["pre_tokenizer"]
-    if json.dumps(QWEN2_PATTERN) not in json.dumps(pre_tokenizer):
-        logger.warning(
-            "the tokenizer is not Qwen's, but AutoTokenizer of transformers 5 splits text as Qwen does for every qwen2 "
-            "model, which gives other ids; load it with PreTrainedTokenizerFast.from_pretrained"
-        )
+def _splits_as_qwen(tokenizer_file: Path) -> bool:
+    pre_tokenizer = json.loads(tokenizer_file.read_bytes())["pre_tokenizer"]
+    return json.dumps(QWEN2_PATTERN) in json.dumps(pre_tokenizer)
 
 
 def _write_json(path: Path, content: dict[str, Any]) -> None:
