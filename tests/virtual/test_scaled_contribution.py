@@ -35,11 +35,12 @@ def test_only_the_scaled_one_of_lone_contributions_is_refused(method, learners, 
 
 
 @pytest.mark.parametrize("factor", [1.0, 1000.0])
-def test_the_first_round_waits_for_a_second_norm(factor, tmp_path):
+def test_only_a_scaled_first_contribution_to_params_at_zero_waits_for_a_second_norm(factor, tmp_path):
     config = wb.RunConfig().set(SETTINGS | {"learners": 2, "fragments": 2, "sync_interval": 4, "slow": [1, 5]})
     fault = {"kind": "scale", "learner": 0, "at_s": 0.0, "factor": factor, "count": 1}
     run = wb.train_virtual(config.set(rounds=4), tmp_path / "run", faults=[fault])
 
-    first_merge = next(record for record in run.tape.wb.records() if record.kind == Kind.MERGED)
-    assert first_merge.detail["learners"] == ([0, 1] if factor == 1 else [1])
+    merges = [record for record in run.tape.wb.records() if record.kind == Kind.MERGED]
+    first_merge = min(merges, key=lambda record: record.round)  # a later round may not have had to wait
+    assert first_merge.detail["learners"] == ([0] if factor == 1 else [1])
     assert rerun_machines(run.path).equal

@@ -145,6 +145,8 @@ class SyncerArithmetic:
         Threads that merge a large fragment. By default one for each core, up to `THREADS_MAX`.
     protects_statistics : bool
         The flag of that name in `workbench.models.numerics.NumericsFlags`; false in old runs.
+    healthy_change : float
+        Root mean square of a change that is not far out, however small the params are.
     """
 
     def __init__(
@@ -160,6 +162,7 @@ class SyncerArithmetic:
         gathered: RuleMemory | None = None,
         threads: int | None = None,
         protects_statistics: bool = True,
+        healthy_change: float = 0.0,
     ) -> None:
         self.has_rows = has_rows
         self.update_codec = update_codec
@@ -167,6 +170,7 @@ class SyncerArithmetic:
         """Observer of each merge's inputs, which must write to none of the job's arrays."""
         self._threads = threads
         self._protects_statistics = protects_statistics
+        self._healthy_change = healthy_change
         self._inner_step = inner_step
         self._gathered = gathered
         self._memory = memory or RuleMemory()
@@ -235,9 +239,15 @@ class SyncerArithmetic:
             payload_to_gather = ReceivedPayload(codec=codec, data=data, digest=sent_digest)
         contribution = DecodedContribution(values, check.digest, payload_to_gather)
         is_finite = check.finite and check.norm < LARGEST
-        is_early = self.version(fragment) <= FAR_OUT_VERSIONS
-        is_far_out = is_early and check.norm > FAR_OUT_SHARE * norm(self.theta(fragment))
+        is_far_out = self._is_far_out(fragment, check.norm)
         return PayloadCheck(finite=is_finite, fits=True, norm=check.norm, arrived=contribution, is_far_out=is_far_out)
+
+    def _is_far_out(self, fragment: int, distance: float) -> bool:
+        """Return whether an early contribution is so far from the params that it could ruin them."""
+        if self.version(fragment) > FAR_OUT_VERSIONS:
+            return False
+        theta = self.theta(fragment)
+        return distance > self._healthy_change * math.sqrt(theta.size) and distance > FAR_OUT_SHARE * norm(theta)
 
     def decode(self, fragment: int, payload: Any, codec: str, base_version: int) -> np.ndarray:
         """Decode a contribution's payload into the learner's values, float32 (size,).

@@ -24,6 +24,7 @@ from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmet
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.config.custom_code.loading import discard_instances
+from workbench.config.healthy_change import bound_healthy_change
 from workbench.config.requirements import ALL_GATHER
 from workbench.faults.active import WEIGHTS
 from workbench.models.numerics import numerics_of
@@ -147,6 +148,7 @@ class JaxBackend(PayloadStore):
             update_codec=config.update_codec,
             gathered=RuleMemory() if config.topology == ALL_GATHER else None,
             protects_statistics=numerics_of(config.model).protects_statistics,
+            healthy_change=bound_healthy_change(config),
         )
         self.current = [params.copy() for params in self.initial]
         self._differences = RecentDifferences()

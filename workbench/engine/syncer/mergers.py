@@ -34,6 +34,7 @@ from workbench.algorithms.merge_orders import DecodedContribution, PayloadCheck
 from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
+from workbench.config.healthy_change import bound_healthy_change
 from workbench.config.requirements import ALL_GATHER
 from workbench.engine.part_warnings import note_changed_variables
 from workbench.engine.processes import child
@@ -84,6 +85,7 @@ def mapped_arithmetic(
         config.update_codec,
         gathered,
         protects_statistics=numerics_of(config.model).protects_statistics,
+        healthy_change=bound_healthy_change(config),
     )
 
 

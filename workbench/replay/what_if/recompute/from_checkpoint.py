@@ -95,7 +95,7 @@ class CheckpointBackend(JaxBackend):
             raise lacks("the state that a learner was handing to another")
         return super().share(handle)
 
-    def check_payload(self, handle: int) -> tuple[bool, bool, float, str]:
+    def check_payload(self, handle: int) -> tuple[bool, bool, float, str, bool]:
         sent = self.payloads[handle]
         self._require_base(sent.fragment, sent.base_version)
         return super().check_payload(handle)
