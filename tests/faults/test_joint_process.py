@@ -6,6 +6,9 @@ import pytest
 import workbench as wb
 from tests.engine.real_runs import tiny
 from tests.virtual.worlds import SECOND, config_of, of_kind
+from workbench.analysis.compare.injected_faults import read_injected_faults
+from workbench.analysis.metrics.faults import fault_effects
+from workbench.analysis.tables import tables_of
 from workbench.config.methods import METHODS
 from workbench.faults.active import TO_SYNCER, ActiveFault, ActiveFaults
 from workbench.faults.chaos import parse_chaos
@@ -13,6 +16,7 @@ from workbench.faults.kinds import read_injected_fault
 from workbench.faults.plan import decode_plan, encode_plan, number_faults
 from workbench.faults.scenario import build_fault_plan, format_scenario
 from workbench.protocol.records import Kind
+from workbench.views.incident_text import name_fault
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.world import World
 
@@ -69,6 +73,9 @@ def test_a_kill_costs_time_and_nothing_else(tmp_path):
     lost_s = killed.tape.wb.summary()["time_s"] - calm.tape.wb.summary()["time_s"]
     assert lost_s == pytest.approx(60.5, abs=0.2)
     assert wb.replay(killed.path).verify().match == "bit"
+    assert [name_fault(row) for row in fault_effects(tables_of(killed.tape))] == ["kill L2"]
+    [injected] = read_injected_faults(tables_of(killed.tape))
+    assert (injected.name.kind, injected.name.target) == ("kill", "L2")
     spared = wb.what_if(killed.path, without="kill:2", out=tmp_path / "spared")
     assert spared.tape.wb.summary()["time_s"] == pytest.approx(calm.tape.wb.summary()["time_s"], abs=0.01)
 

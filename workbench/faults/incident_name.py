@@ -50,8 +50,8 @@ class IncidentName(NamedTuple):
         number
             Its number among the tape's faults, if it is one of them.
         """
-        kind = fault.kind.removesuffix("_syncer")
-        return cls(kind=kind, target=describe_target(fault), time_s=time_s, number=number)
+        kind, _learner = fault.as_asked
+        return cls(kind=kind.removesuffix("_syncer"), target=describe_target(fault), time_s=time_s, number=number)
 
     @classmethod
     def of_outage(cls, kind: str, learner: int, time_s: float) -> IncidentName:

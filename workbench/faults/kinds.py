@@ -434,13 +434,15 @@ def name_kind_and_target(fault: Fault) -> str:
     >>> [name_kind_and_target(fault) for fault in (Fault("kill", 0, 2), Fault("kill_syncer", 0), Fault("add", 0))]
     ['kill of L2', 'kill of the syncer', 'add of a learner']
     """
-    return f"{fault.kind.removesuffix('_syncer')} of {describe_target(fault)}"
+    kind, _learner = fault.as_asked
+    return f"{kind.removesuffix('_syncer')} of {describe_target(fault)}"
 
 
 def describe_target(fault: Fault) -> str:
     """Return ``L2`` or the like, ``the syncer``, or ``a learner`` for one that is still to be added."""
-    if fault.learner >= 0:
-        return f"L{fault.learner}"
+    _kind, learner = fault.as_asked
+    if learner >= 0:
+        return f"L{learner}"
     if fault.kind == "add":
         return "a learner"
     return "the syncer"

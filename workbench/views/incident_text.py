@@ -75,7 +75,7 @@ def count_faults_by_kind(rows: list[FaultOutcome]) -> str:
     Those that had no effect are counted apart: as skipped if the run was down, and otherwise as without a target.
     ``kill_syncer`` counts as ``kill``.
     """
-    counts = Counter(row["kind"].removesuffix("_syncer") for row in rows if row["effect"])
+    counts = Counter(_name_kind(row) for row in rows if row["effect"])
     kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
     text = f"faults injected: {kinds or 'none'}"
     skipped = sum(row["skipped"] for row in rows)
@@ -101,7 +101,11 @@ def uninjected_text(rows: list[UninjectedFault]) -> str:
 
 def name_fault(row: Mapping[str, Any]) -> str:
     """Return the kind of a fault with its target, as in "kill L1"."""
-    return f"{row['kind'].removesuffix('_syncer')} {label(row['learner'])}"
+    return f"{_name_kind(row)} {label(row.get('member', row['learner']))}"
+
+
+def _name_kind(row: Mapping[str, Any]) -> str:
+    return str(row.get("cause", row["kind"])).removesuffix("_syncer")
 
 
 def describe_fault(row: Mapping[str, Any]) -> str:
@@ -137,6 +141,8 @@ def describe_fault_outcome(row: Mapping[str, Any]) -> str:
         if row["without_merge_s"] is None:
             return "before the first merge or after the last"
         return f"no merge for {seconds(row['without_merge_s'])}"
+    if "member" in row:
+        return "it acted on the whole job"
 
     missed = f"{plural(row['merges_missed'], 'merge')} missed"
     if row["merged_again_s"] is None:

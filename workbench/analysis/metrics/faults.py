@@ -37,8 +37,9 @@ class FaultOutcome(TypedDict):
     time_s: from the start of training
     learner: None for the syncer
     for_s: its length; 0 for one that acts once, None for one without an end
-    effect: False if its target was gone; the optional keys are then absent
+    effect: False if its target was gone; the keys from ``merges_missed`` on are then absent
     skipped: it came due while nothing ran, between a loss of the run and its resume
+    member, cause: under data parallel, the learner and the kind that the fault was given with
     merges_missed: of a learner: from the fault until merges took it again
     merged_again_s: of a learner: when that was; None for never
     without_merge_s: of the syncer: time between the merges before and after; None if either is missing
@@ -51,6 +52,8 @@ class FaultOutcome(TypedDict):
     for_s: float | None
     effect: bool
     skipped: bool
+    member: NotRequired[int]
+    cause: NotRequired[str]
     merges_missed: NotRequired[int]
     merged_again_s: NotRequired[float | None]
     without_merge_s: NotRequired[float | None]
@@ -328,6 +331,9 @@ def _measure_outcome(tables: Tables, fault: _Fault) -> FaultOutcome:
         effect=acted(fault.detail),
         skipped=bool(fault.detail.get("skipped")),
     )
+    if "member" in fault.detail:
+        outcome["member"] = fault.detail["member"]
+        outcome["cause"] = fault.detail.get("cause", fault.kind)
     if not outcome["effect"]:
         return outcome
 

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from workbench.analysis.tables import tables_of
 from workbench.config.keys import CHOICES, as_typed, parse, split_values
 from workbench.dashboard.components import style
@@ -16,6 +18,7 @@ from workbench.dashboard.session import Session
 from workbench.dashboard.urls import COMPARE
 from workbench.effects.findings import ProposedChange
 from workbench.errors import ConfigError
+from workbench.faults.joint_process import count_members
 from workbench.protocol.records import learner_of
 from workbench.tape.causality.state_at import index_tape_states
 from workbench.views.markup import data_table, html, table_cell
@@ -233,9 +236,13 @@ class ForkForm:
 
     def _name_fault(self, event: int) -> str:
         # A whole record would read all columns and details, in every slice that has a fault.
-        events = tables_of(self._recording.tape).events
-        kind = str(events["reason"][event])
-        learner = learner_of(int(events["peer"][event]))
+        tables = tables_of(self._recording.tape)
+        kind = str(tables.events["reason"][event])
+        learner = learner_of(int(tables.events["peer"][event]))
+        if count_members(tables.config):  # a what-if names its faults as they were asked for
+            detail = tables.details.read(np.array([event])).get(event, {})
+            kind = detail.get("cause", kind)
+            learner = detail.get("member", learner)
         if learner < 0:
             return kind
         return f"{kind}:{learner}"

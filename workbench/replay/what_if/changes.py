@@ -129,8 +129,8 @@ def resolve_changes(parent: RunConfig, requested: Mapping[str, Any]) -> Changes:
         raise ConfigError("what-if cannot change until.epochs: a run stores them as tokens; allowed: until.tokens")
     if is_twin and values.keys() & {"inner.batch_size", BATCH_SCALE}:
         raise ConfigError(
-            "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size, and "
-            "one process has no failures of single learners; try elastic_data_parallel",
+            "what-if cannot switch to or from data_parallel: the tape has the step times of another batch size; "
+            "try elastic_data_parallel",
             code="conflict",
             key=METHOD,
         )
