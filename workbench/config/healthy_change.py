@@ -1,4 +1,4 @@
-"""How far a healthy learner can move its params between two merges."""
+"""A bound on the change of a healthy learner's params between two merges."""
 
 from workbench.config.capabilities import steps_in_process
 from workbench.config.registry import read_part
