@@ -14,7 +14,7 @@ from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmet
 from workbench.config import RunConfig
 from workbench.config.registry import read_part
 
-TENSORS = (TensorSpec("kernel", (2, 3), "float32", "matrix"), TensorSpec("variance", (2,), "float32", "statistic"))
+TENSORS = (TensorSpec("kernel", (2, 3), "float32", "matrix"), TensorSpec("mean", (2,), "float32", "statistic"))
 FRAGMENTATION = Fragmentation(TENSORS, (0, 0), 1)
 THETA = np.linspace(1, 2, 8, dtype=np.float32)
 DELTAS = np.random.default_rng(0).standard_normal((4, 2, 8)).astype(np.float32)

@@ -20,7 +20,7 @@ from workbench.protocol.actions import Merge
 TENSORS = (
     TensorSpec("matrix", (64, 96), "float32", "matrix"),
     TensorSpec("bias", (96,), "float32", "vector"),
-    TensorSpec("variance", (8,), "float32", "statistic"),
+    TensorSpec("mean", (8,), "float32", "statistic"),
 )
 FRAGMENTATION = Fragmentation(TENSORS, (0, 0, 0), 1)
 LAYOUT = FRAGMENTATION.layout(0)

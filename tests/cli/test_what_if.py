@@ -78,7 +78,7 @@ def test_a_page_says_class_branch_and_what_was_drawn(
     assert page.count("times count") == 1 and "training time [s]" in page
     assert_mentions(page, "timing model", f"workbench what-if {small_run} --resimulate")
     assert "min max" in page
-    assert "seed noise" in page and "tuned" not in page, "its seeds draw only durations, and no setting changed"
+    assert "No winner" in page and "tuned" not in page, "the kills outlasted the schedule, and no setting changed"
     assert f"workbench replay {tmp_path / 'children' / 'seed-0'}" in page
 
 

@@ -21,7 +21,7 @@ from workbench.training.batches.token_counts import resolve_epochs
 SMALL = (
     "learners=2 sync_interval=4 fragments=2 eval_batches=1 inner.batch_size=4 model.layers=1 model.width=8 "
     "model.heads=2 "
-    f"model.kv_heads=1 model.mlp=8 model.seq_len=16 model.vocab={VOCAB} checkpoint_every=4"
+    f"model.kv_heads=1 model.mlp=8 model.seq_len=16 model.vocab={VOCAB} checkpoint_every=4 data.shared=validation"
 )
 
 

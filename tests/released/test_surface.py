@@ -12,6 +12,7 @@ import pytest
 import workbench as wb
 from tests.released import removed, surface
 from tests.released.surface import missing
+from workbench.faults import tables as fault_tables
 from workbench.protocol import rules
 from workbench.tape.rule_revision import list_tape_rules
 from workbench.virtual import train as training_run
@@ -28,6 +29,7 @@ def injected(runs: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, 
         patch.chdir(runs)
         # A tape numbers its words in order of first use, so the run must go as in the release.
         patch.setattr(training_run, "read_plan_clock", lambda facts, clock: clock)
+        patch.setattr(fault_tables, "LASTING_KINDS", ())  # without `for_s` they ended after 3 s, as the changelog says
         return surface.run_with_faults(OLD["faults"], tmp_path_factory.mktemp("struck") / "run")
 
 
