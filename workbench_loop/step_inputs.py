@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import json
 import os
-import pickle
 import random
 import re
 import sys
@@ -116,15 +116,19 @@ class StepInputs:
         return iter(())
 
 
+def _spell_state(state: Any) -> bytes:
+    return json.dumps(state, default=np.ndarray.tolist).encode()
+
+
 def _read_generator(value: Any) -> bytes | None:
     """Return the state of a random generator; None for any other value."""
     kind = type(value)
     if issubclass(kind, np.random.Generator):
-        return pickle.dumps(value.bit_generator.state)
+        return _spell_state(value.bit_generator.state)
     if issubclass(kind, np.random.RandomState):
-        return pickle.dumps(value.get_state())
+        return _spell_state(value.get_state())
     if issubclass(kind, random.Random):
-        return pickle.dumps(value.getstate())
+        return _spell_state(value.getstate())
     if "torch" in sys.modules and issubclass(kind, sys.modules["torch"].Generator):
         return bytes(value.get_state().numpy())
     return None

@@ -11,8 +11,9 @@ PATHS = (
     ("verbs", "explore"),
     ("verbs", "snapshot"),
     *(("verbs", verb, "--snapshot") for verb in ("export", "resume", "sample")),
+    ("inspect", "json", "incidents", "unread_data"),
 )
-"""Keys that lead to each name in a surface."""
+"""Keys that lead to each name in a surface, or in a frozen release."""
 
 
 def drop_removed(surface):

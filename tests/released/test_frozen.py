@@ -58,7 +58,9 @@ def test_json_keys_stay(commit, tmp_path):
     if FROZEN[commit]["what-if"]["json"].get("finding", {}).get("tokens_saved"):
         finding["tokens_saved"] = [SavingCurve(**dict.fromkeys(SavingCurve._fields, 0)).to_json()]
     assert surface.missing(FROZEN[commit]["what-if"], surface.shape(what_if)) == []
-    assert surface.missing(FROZEN[commit]["inspect"], surface.shape(ask("inspect", "faults"))) == []
+    assert (
+        surface.missing(removed.drop_removed(FROZEN[commit])["inspect"], surface.shape(ask("inspect", "faults"))) == []
+    )
 
 
 @pytest.mark.parametrize(("commit", "run"), REPEATS)

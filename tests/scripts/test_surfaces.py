@@ -162,7 +162,7 @@ def test_the_form_for_a_new_run_shows_the_command_as_text_and_no_built_in_model(
     keys = {field["key"] for field in form_of(config)[0]}
     assert "outer_learning_rate" in keys
     # The revision of the numerics also decides how a script's statistics are sent.
-    assert {key for key in keys if key.startswith(("model.", "data.", "script."))} == {"model.numerics"}
+    assert {key for key in keys if key.startswith(("model.", "data.", "script."))} == {"model.numerics", "data.shared"}
 
     experiment = Experiment(config, {})
     assert "<img" not in preview_html(experiment) and "&lt;img" in preview_html(experiment)

@@ -11,6 +11,7 @@ import workbench as wb
 from tests.testing import planted_bugs
 from tests.testing.planted_bugs import PLANTED_BUGS
 from tests.testing.sound_parts import SOUND_PARTS
+from workbench.errors import ConfigError
 from workbench.testing import CheckFailed, check_part
 
 CAUGHT_BY = {
@@ -126,6 +127,11 @@ def scale_in_a_closure():
     return encode, lambda data, n: shared["scale"] * data.view(np.int8)
 
 
+def test_a_codec_with_state_in_a_closure_is_refused_as_by_a_run():
+    with pytest.raises(ConfigError, match="shared"):
+        check_part("codec", scale_in_a_closure)
+
+
 def whole_bytes_only():
     return (lambda v: np.packbits(v > 0).tobytes()), (lambda data, n: np.unpackbits(data) - 0.5)
 
@@ -176,7 +182,6 @@ def falling_below_zero(count):
         ("outer", returning_the_update, "first_step"),
         ("outer", returning_the_old_velocity, "updates_state"),
         ("codec", levels_up_to_128, "extremes"),
-        ("codec", scale_in_a_closure, "checkpoint"),
         ("codec", whole_bytes_only, "ordinary"),
         ("update_codec", whole_bytes_only, "ordinary"),
         ("correct", unit_length, "zeros"),

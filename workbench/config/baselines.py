@@ -29,7 +29,7 @@ def adapt_baseline(before: Mapping[str, Any], after: Mapping[str, Any], chosen: 
     if has_default_ring(after, chosen) and (limits_syncer or not _allows_ring(after)):
         changes["topology"] = STAR
 
-    waits_for_survivors = WAIT_FOR_ALL in METHODS[chosen.name].earlier and after["quorum"] == 1
+    waits_for_survivors = METHODS[chosen.name].earlier == WAIT_FOR_ALL and after["quorum"] == 1
     if waits_for_survivors and not is_users(chosen, "quorum", after):
         changes["quorum"] = min(min_contributions(after["merge"]), after["learners"])
     return changes

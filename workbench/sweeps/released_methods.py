@@ -37,9 +37,9 @@ def _restore_method(config: RunConfig, keeps_ring: bool) -> RunConfig:
         changes |= follow_learners(chosen, values, {"learners": RELEASED_LEARNERS})
     if has_default_ring(values, chosen) and not keeps_ring:
         changes["topology"] = STAR
-    if any("eligibility" in earlier for earlier in method.earlier) and config.eligibility == "step":
+    if "eligibility" in method.earlier and config.eligibility == "step":
         changes["eligibility"] = chosen.replaced.get("eligibility", config.eligibility)
-    if WAIT_FOR_ALL in method.earlier:
+    if method.earlier == WAIT_FOR_ALL:
         if config.quorum == min_contributions(config.merge) and not is_users(chosen, "quorum", values):
             changes["quorum"] = config.learners
         if config.grace == "all":

@@ -186,7 +186,7 @@ def test_random_faults_span_the_counted_steps_and_are_stored_as_drawn():
     config = custom(data={"x": X}).ending_at(tokens=8 * 500)
     assert estimate_seconds(config) == pytest.approx(500 * config.virtual.step_s)
     plan = faults_of(config, "mtbi=5s,kinds=stall")
-    assert plan.faults[-1].at_ns > 450 * SECOND
+    assert 35 * SECOND < plan.faults[-1].at_ns < 50 * SECOND
     assert decode_plan(encode_plan(plan, config, "virtual"), config, "virtual").faults == number_faults(plan).faults
 
 

@@ -53,9 +53,9 @@ class Method(NamedTuple):
     by_learners : mapping
         Settings and options of parts that follow the number of learners until the user gives them, by key. ``values``
         has them for four learners.
-    earlier : tuple of mapping
-        Settings that earlier releases had in place of some ``values``. The newest come first, and each release also had
-        those before it in the tuple. A run that stored them is of this method too.
+    earlier, earliest : mapping
+        Settings that earlier releases had in place of some ``values``, and those that the releases before these had
+        besides. A run that stored them is of this method too.
     all_reduces : bool
         Whether its published implementations average by an all-reduce. Its topology is then a ring, which gives way to
         a star where only a syncer can work (`workbench.config.baselines`).
@@ -69,9 +69,10 @@ class Method(NamedTuple):
     fidelity: Fidelity | None = None
     check: Callable[[Mapping[str, Any], int], None] | None = None
     emulation_label: Callable[[Mapping[str, Any]], str] | None = None
-    by_learners: Mapping[str, ByLearners] = MappingProxyType({})
-    earlier: tuple[Mapping[str, Any], ...] = ()
+    earlier: Mapping[str, Any] = MappingProxyType({})
     all_reduces: bool = False
+    by_learners: Mapping[str, ByLearners] = MappingProxyType({})
+    earliest: Mapping[str, Any] = MappingProxyType({})
 
 
 def shrink_beyond_four(value: float) -> ByLearners:

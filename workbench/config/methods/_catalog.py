@@ -60,7 +60,7 @@ def values_for(method: Method, learners: int) -> dict[str, Any]:
 
 def join_earlier(method: Method) -> dict[str, Any]:
     """Return the settings that the first release of a method had in place of today's."""
-    return {key: value for earlier in method.earlier for key, value in earlier.items()}
+    return {**method.earlier, **method.earliest}
 
 
 def resolved(row: Mapping[str, Any], values: Mapping[str, Any]) -> dict[str, Any]:

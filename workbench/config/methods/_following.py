@@ -27,7 +27,7 @@ def follow_learners(chosen: ChosenMethod, before: Mapping[str, Any], given: Mapp
         if is_default and setting not in given and not is_users(chosen, key, before):
             changes[key] = rule.compute(learners)
 
-    waits_for_all = WAIT_FOR_ALL in method.earlier and resolved(WAIT_FOR_ALL, before).items() <= before.items()
+    waits_for_all = method.earlier == WAIT_FOR_ALL and resolved(WAIT_FOR_ALL, before).items() <= before.items()
     if waits_for_all and "quorum" not in given and not is_users(chosen, "quorum", before):
         changes["quorum"] = learners
     return with_options(changes, before.__getitem__)
@@ -40,7 +40,7 @@ def note_users_values(chosen: ChosenMethod, values: Mapping[str, Any], given: Ma
     keys = [*method.by_learners]
     if method.all_reduces:
         keys.append("topology")
-    if WAIT_FOR_ALL in method.earlier:
+    if method.earlier == WAIT_FOR_ALL:
         keys.append("quorum")
 
     settings = [slot_of(key) or key for key in keys if key in given or slot_of(key) in given]

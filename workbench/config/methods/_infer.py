@@ -72,7 +72,7 @@ def _defining(name: str, values: Mapping[str, Any]) -> list[dict[str, Any]]:
     if name == DATA_PARALLEL:
         del row["sync_interval"]  # one process trains the same with any
     rows = [row]
-    for earlier in method.earlier:
+    for earlier in filter(None, (method.earlier, method.earliest)):
         rows.append({**rows[-1], **resolved(earlier, values)})
     if method.by_learners and isinstance(values["learners"], int):  # among compared settings it may be a history
         rows.append(resolved(values_for(method, values["learners"]), values))

@@ -16,7 +16,7 @@ METHOD = Method(
     },
     usual=decoupled.METHOD.usual,
     order=75,
-    earlier=({"guard_norm": 0.0},),
+    earlier={"guard_norm": 0.0},
     fidelity=Fidelity(
         compared_with="the paper",
         exact="matches [our plain loop](../design/decoupled_diloco.py) of its algorithms, when given the same timing; "

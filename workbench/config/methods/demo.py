@@ -43,5 +43,5 @@ METHOD = Method(
         left_out="weight decay",
     ),
     check=_check,
-    earlier=({"inner.scale_at": "syncer"},),
+    earlier={"inner.scale_at": "syncer"},
 )

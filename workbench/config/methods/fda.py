@@ -29,6 +29,6 @@ METHOD = Method(
         ),
         left_out="FDA-Opt's moving threshold; a threshold for each layer",
     ),
-    earlier=(ANY_ELIGIBILITY,),
+    earlier=ANY_ELIGIBILITY,
     all_reduces=True,
 )

@@ -11,6 +11,6 @@ METHOD = Method(
         compared_with="pytorch/torchft 73dafea",
         exact="matches",
     ),
-    earlier=(WAIT_FOR_ALL,),
+    earlier=WAIT_FOR_ALL,
     all_reduces=True,
 )

@@ -26,5 +26,5 @@ METHOD = Method(
         ),
         left_out="quantising again while reducing",
     ),
-    earlier=(WAIT_FOR_ALL,),
+    earlier=WAIT_FOR_ALL,
 )

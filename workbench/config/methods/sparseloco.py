@@ -24,5 +24,6 @@ METHOD = Method(
             "default. It averages each element over its senders; `merge=mean` divides by all learners."
         ),
     ),
-    earlier=(WAIT_FOR_ALL, {"merge": "mean", "codec": "chunk_topk(k=64, chunk=64, decay=0.95, bits=2)"}),
+    earlier=WAIT_FOR_ALL,
+    earliest={"merge": "mean", "codec": "chunk_topk(k=64, chunk=64, decay=0.95, bits=2)"},
 )

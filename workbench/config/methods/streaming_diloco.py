@@ -26,6 +26,7 @@ METHOD = Method(
         "counter to compensate. MaxText's unsigned step counter wraps when it subtracts the overlap, so with some "
         "intervals it blends before the first merge. With `sync_interval=12` that gives a relative error of 0.032.",
     ),
-    earlier=(WAIT_FOR_ALL, {"capture_at": "pull"}),
+    earlier=WAIT_FOR_ALL,
+    earliest={"capture_at": "pull"},
     all_reduces=True,
 )

@@ -538,7 +538,9 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
         if self.fixed.fold_at == "due" and lead < self.fixed.overlap:  # the fold needs steps beyond the lead
             return self.closed_below
         versions = zip(member.base, self.versions, self.version_rounds, strict=True)
-        unfolded_rounds = [t for base, version, t in versions if 0 <= base < version]
+        # A new process waits for all fragments anyway. A restored one has bases, which it has still to report.
+        base_min = -1 if member.source == "own" else 0
+        unfolded_rounds = [t for base, version, t in versions if base_min <= base < version and version > 0]
         return min([self.closed_below, *unfolded_rounds])
 
     def renew_closed_below(self) -> None:
