@@ -75,8 +75,7 @@ tokens a step, for the wall time of {NEIGHBOUR_STEPS} steps. Step times vary by 
 constant. In the scenario with slow links, sending the whole model takes as long as
 {4 * PARAMS / bandwidth / step_s:.0f} steps. In the scenario with failures, each learner suffers independent crashes
 and {SLOW_FACTOR:g}-fold slowdowns. Each of these lasts {FAULT_STEPS} steps, with a mean of {MTBF_STEPS} steps
-between two of the same kind. **No method waits for a dead learner**: a method that needs all learners runs with
-`quorum=1 grace=all eligibility=step`, which waits for those that are alive.""",
+between two of the same kind. **No method waits for a dead learner.**""",
         picture("findings-neighbours", chart, f"Each method's loss against that of {REFERENCE}, in three scenarios"),
         table(["method", *LINKS, "topology", "MB, calm"], map(row, NEIGHBOURS)),
         f"""The first row shows the loss of `{REFERENCE}`, and the other rows show their difference from it. Each
