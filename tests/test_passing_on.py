@@ -42,6 +42,7 @@ from workbench.dashboard.urls import PAGES, PageAddress
 from workbench.exporters.api import WRITERS
 from workbench.exporters.redaction import redact_tape
 from workbench.protocol.records import SUPERVISOR, Kind, process_of
+from workbench.utils import environ
 from workbench.utils.keys import command_keys
 from workbench.views import cards
 from workbench.views.status import Alert
@@ -190,6 +191,7 @@ def site(tmp_path, monkeypatch):
 def forget_keys():
     """Make this process one that was never given a command's keys."""
     command_keys._held_keys.clear()
+    environ._for_children.clear()
     for name in [name for name in os.environ if name.startswith(command_keys.PREFIX)]:
         del os.environ[name]
 

@@ -19,6 +19,7 @@ from workbench.engine.remote.script_comparison import ScriptFacts, script_differ
 from workbench.sweeps.recording import UserFiles, recording
 from workbench.sweeps.spec import SweepSpec, spec_toml
 from workbench.tape.validity import changed_inputs
+from workbench.utils.environ import child_environment
 from workbench.utils.keys.command_keys import fill_keys, hand_over_keys, replace_keys
 
 WORDS = ["python", "train.py", "--pwd", KEY]
@@ -39,6 +40,7 @@ def test_a_key_of_any_form_is_replaced_once_and_comes_back():
         assert replace_keys(replaced) == replaced
         hand_over_keys(replaced)
         assert list(map(fill_keys, replaced)) == words
+    assert KEY in child_environment().values() and KEY not in str(dict(os.environ))
 
 
 def test_ordinary_arguments_stay():

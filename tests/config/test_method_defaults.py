@@ -85,4 +85,5 @@ def test_an_entry_for_a_learner_that_a_run_never_has_is_refused(key, method):
 
 
 def test_a_learner_that_a_fault_adds_may_have_an_entry():
-    plan_run(BASE.set(virtual_slow=(1, 1, 1, 1, 3)), "virtual", [{"kind": "add", "at_s": 1.0}])
+    plan = plan_run(BASE.set(virtual_slow=(1, 1, 1, 1, 3)), "virtual", [{"kind": "add", "at_s": 1.0}])
+    assert (plan.config.learners, plan.config.virtual.slow) == (4, (1, 1, 1, 1, 3))

@@ -39,7 +39,7 @@ from workbench.training.devices.process_setup import placed_devices, restricted_
 from workbench.training.devices.scheduler import PLACED
 from workbench.training.devices.workload import Workload
 from workbench.utils.call_scope import work_environment
-from workbench.utils.environ import import_variables, user_environment
+from workbench.utils.environ import import_variables, list_handed_variables, user_environment
 from workbench.utils.interpreter import python_command
 
 logger = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ class _WorkerHandle:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             # `PLACED` tells the worker that this process holds the claim on its devices.
-            env={**environment, PLACED: "1", **import_variables()},
+            env={**list_handed_variables(), **environment, PLACED: "1", **import_variables()},
             start_new_session=True,
         )
         worker_end.close()

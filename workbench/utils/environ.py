@@ -29,6 +29,17 @@ CALLER_VALUES = "WORKBENCH_CALLER_VALUES"
 _of_caller: dict[str, str] | None = None
 _overridden: dict[str, tuple[str | None, str]] = {}
 """The user's value and ours, by name."""
+_for_children: dict[str, str] = {}
+
+
+def hand_to_children(variables: Mapping[str, str]) -> None:
+    """Add variables to `user_environment`, but not to this process, whose other children must not inherit them."""
+    _for_children.update(variables)
+
+
+def list_handed_variables() -> dict[str, str]:
+    """Return the variables of `hand_to_children`, for a child whose environment is not the user's."""
+    return dict(_for_children)
 
 
 def override(variables: Mapping[str, str]) -> None:
@@ -44,8 +55,8 @@ def is_overridden(name: str) -> bool:
 
 
 def user_environment() -> dict[str, str]:
-    """Return the environment without the effects of `override`."""
-    environment = dict(os.environ)
+    """Return the environment without the effects of `override`, and with those of `hand_to_children`."""
+    environment = {**_for_children, **os.environ}
     for name, (original, ours) in _overridden.items():
         if environment.get(name) == ours:
             del environment[name]

@@ -1,8 +1,8 @@
 """The placeholder ``{key:NAME}``, which a configuration has in the place of each key of a script's command.
 
 NAME is an environment variable: the user's own if one has the key, and else one that is named after the key's digest.
-The process that has read the key holds it in memory. It sets that variable once the command may be executed, so the
-processes of the run inherit it. Only the start of a script puts the key back into the command.
+The process that has read the key holds it in memory. Once the command may be executed, it sets that variable for the
+processes of the run. Only the start of a script puts the key back into the command.
 """
 
 import hashlib
@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from workbench.errors import ConfigError
+from workbench.utils.environ import hand_to_children
 from workbench.utils.keys.search import PLACEHOLDER, WORD_END, KeySpan, TextKind, find_keys, merge_spans
 from workbench.utils.keys.variables import HIDDEN, KNOWN_LENGTH_MIN, find_names_by_key, is_file_name, is_plain_word
 
@@ -70,12 +71,13 @@ def hand_over_keys(command: Sequence[str]) -> None:
                     code="missing_key",
                     key="script.command",
                 )
-    os.environ.update(keys)
+    hand_to_children({name: key for name, key in keys.items() if name in _held_keys})
 
 
 def fill_keys(word: str) -> str:
     """Return a word of a command with its keys, after `hand_over_keys`."""
-    return PLACEHOLDER.sub(lambda placeholder: os.environ[placeholder[1]], word)
+    keys = find_command_keys([word])
+    return PLACEHOLDER.sub(lambda placeholder: keys[placeholder[1]], word)
 
 
 def drop_held_keys(environment: Mapping[str, str]) -> dict[str, str]:
