@@ -184,6 +184,7 @@ def site(tmp_path, monkeypatch):
     """The pages of a project whose environment has keys."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("workbench.utils.keys.command_keys._held_keys", {})
+    monkeypatch.setattr(environ, "_for_children", {})
     with patch.dict(os.environ, VARIABLES), closing(Site(RunDirectories([tmp_path]), new_access())) as site:
         yield site
 

@@ -27,7 +27,7 @@ WORDS = ["python", "train.py", "--pwd", KEY]
 
 @pytest.fixture(autouse=True)
 def environment():
-    with patch.dict(os.environ):
+    with patch.dict(os.environ), patch.dict("workbench.utils.environ._for_children"):
         yield
 
 
