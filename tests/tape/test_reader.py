@@ -83,7 +83,7 @@ def test_a_crashed_run_is_completed_when_opened(tmp_path: Path) -> None:
         recorder.drain()
         end = journal.append(RECORDS[5:])
         journal.append(RECORDS[:1])
-        assert open_tape(tmp_path)["events"].sizes["event"] == 5, "a live run's tape reaches to its last commit"
+        assert open_tape(tmp_path).wb.records() == [*RECORDS, RECORDS[0]]
         recorder.release()
     os.truncate(tmp_path / "journal", end + 11)
     tree = open_tape(tmp_path)
@@ -131,10 +131,10 @@ def test_a_crashed_run_opens_whole_while_another_reader_completes_its_tape(commi
     assert tape.attrs["torn_bytes"] == 11
 
 
-def test_a_supervised_run_without_its_syncer_opens_at_its_last_commit(tmp_path):
+def test_a_supervised_run_without_its_syncer_opens_with_its_whole_journal(tmp_path):
     crash(tmp_path, committed=5)
     with FileLock(tmp_path / "supervisor.lock", "the run"), FileLock(tmp_path / "tape.lock", "the tape"):
-        assert open_tape(tmp_path).wb.records() == RECORDS[:5]
+        assert open_tape(tmp_path).wb.records() == RECORDS
 
 
 def test_a_folder_that_cannot_be_written_is_read_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -259,14 +259,15 @@ def test_a_tape_is_opened_again_if_its_recorder_ends_while_it_is_read(tmp_path, 
     read_columns = reader.read_columns
 
     def close_and_read_columns(columns):
-        recorder.close()  # deletes the commit that the reader has opened, and releases the lock
+        if not recorder.closed:
+            journal.append(RECORDS[-1:])
+            recorder.close()  # deletes the commit that the reader has opened, and releases the lock
         return read_columns(columns)
 
     monkeypatch.setattr(reader, "read_columns", close_and_read_columns)
     with JournalWriter(tmp_path / "journal", {"run_id": "r"}) as journal, Recorder(tmp_path) as recorder:
         journal.append(RECORDS[:-1])
         recorder.drain()
-        journal.append(RECORDS[-1:])
         tree = open_tape(tmp_path)
     assert tree.wb.closed
     assert tree.wb.records() == RECORDS

@@ -16,10 +16,20 @@ from hypothesis import strategies as st
 from tests.tape.examples import checkpoint_records, run_records
 from tests.tape.strategies import inputs, journals
 from workbench.protocol.records import Kind, Record
-from workbench.tape import Input, JournalWriter, Recorder, StorageFull, TapeError, open_tape, rebuild_tape
+from workbench.tape import (
+    Input,
+    JournalWriter,
+    Recorder,
+    StorageFull,
+    TapeError,
+    commit_builder,
+    open_tape,
+    reader,
+    rebuild_tape,
+)
 from workbench.tape import recorder as recorder_module
 from workbench.tape.schema import DROPPED, FATES, GROUPS, MERGED
-from workbench.tape.store import repository, seq_index
+from workbench.tape.store import columns, repository, seq_index
 
 
 def written(folder: Path, *batches: Sequence[Record | Input]) -> Path:
@@ -61,12 +71,12 @@ def test_recorders_that_keep_few_rows_write_the_same_tape(
     with JournalWriter(tmp_path / "run" / "journal", {"run_id": "r"}) as journal:
         for start in range(0, len(records), 47):
             recorder = Recorder(tmp_path / "run")
-            kept = [recorder._tables.tables[name].columns["event"].base for name in ("contributions", "merges")]
+            kept = [recorder._builder.tables.tables[name].columns["event"].base for name in ("contributions", "merges")]
             for batch in (records[start : start + 20], records[start + 20 : start + 47]):
                 journal.append(batch)
                 with monkeypatch.context() as patch:
                     if is_of_a_release:
-                        patch.setattr(recorder_module, "PLACE", "unknown")
+                        patch.setattr(commit_builder, "PLACE", "unknown")
                     recorder.drain()
             recorder.release()
     assert all(kept) != is_of_a_release
@@ -74,6 +84,34 @@ def test_recorders_that_keep_few_rows_write_the_same_tape(
     assert tape["events"]["cause"].values[-3:].tolist() == [0, -1, -1]
     for name in ("events", "contributions", "merges", "details"):
         assert tape[name].to_dataset().equals(whole[name].to_dataset()), name
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_the_tape_of_a_running_run_has_the_records_after_its_last_commit(is_large, tmp_path, monkeypatch):
+    records = run_records(rounds=12)
+    committed, uncommitted, later = records[:50], records[50:141], records[141:]
+    for name in ("events", "contributions", "merges"):
+        monkeypatch.setitem(GROUPS, name, replace(GROUPS[name], chunk=4))
+    expected = open_tape(written(tmp_path / "expected", committed + uncommitted))
+    if is_large:  # such a tape is read lazily, here after a compaction has removed its commit
+        monkeypatch.setattr(reader, "EAGER_BYTES", 0)
+        monkeypatch.setattr(columns, "UNCHECKED_BYTES", 0)
+
+    run = tmp_path / "run"
+    run.mkdir()
+    with JournalWriter(run / "journal", {"run_id": "r"}) as journal, Recorder(run) as recorder:
+        journal.append(committed)
+        recorder.drain()
+        journal.append(uncommitted)
+        files = sorted(run.rglob("*"))
+        tape = open_tape(run)
+        assert reader.read_summary(run).merges == expected["merges"].sizes["merge"]
+        assert sorted(run.rglob("*")) == files
+        journal.append(later)
+
+    assert later and tape.wb.records() == committed + uncommitted
+    for name, table in expected.children.items():
+        assert tape[name].to_dataset().equals(table.to_dataset()), name
 
 
 def test_rows_of_a_small_run(tmp_path: Path) -> None:
@@ -302,10 +340,10 @@ def test_fates_without_a_merge(tmp_path: Path) -> None:
     assert tree.wb.reasons(tree["contributions"].dataset)[0] == "nonfinite"
 
 
-def test_drains_come_once_a_second_and_cost_a_hundredth_of_the_machine() -> None:
+def test_drains_come_every_ten_seconds_and_cost_a_hundredth_of_the_machine() -> None:
     cores = os.cpu_count() or 1
-    assert recorder_module.drain_interval_s(10.0) == 1.0 and recorder_module.drain_interval_s(4000.0) == 10.0
-    assert recorder_module.drain_interval_s(10.0, cost_s=0.5 * cores) == pytest.approx(50.0)
+    assert recorder_module.drain_interval_s() == 10.0
+    assert recorder_module.drain_interval_s(cost_s=0.5 * cores) == pytest.approx(50.0)
 
 
 def test_a_closed_tape_is_described_alike_however_often_it_was_drained(tmp_path: Path) -> None:

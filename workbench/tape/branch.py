@@ -13,9 +13,9 @@ import xarray as xr
 
 from workbench.datasets.stdlib import link_or_copy
 from workbench.tape.checkpoints.machine_states import MachineStates
+from workbench.tape.commit_builder import PLACE
 from workbench.tape.errors import TapeError, reading
 from workbench.tape.journal.file import JournalWriter, find_header_end, read_header
-from workbench.tape.recorder import PLACE
 from workbench.tape.run_folder import RunFolder
 from workbench.tape.schema import GROUPS, OPEN
 from workbench.tape.store import repository

@@ -12,6 +12,7 @@ from xarray.core import indexing
 
 from workbench.config import registry
 from workbench.tape.accessor import Tape
+from workbench.tape.commit_builder import PLACE, add_uncommitted
 from workbench.tape.coordinates import with_coordinates
 from workbench.tape.errors import StorageFull, TapeError, damaged, reading
 from workbench.tape.journal.file import read_header
@@ -20,7 +21,7 @@ from workbench.tape.mirror.bucket import is_mirror
 from workbench.tape.mirror.copies import open_mirror, temporary_copy
 from workbench.tape.newer_release import find_newer_release, warn_of_newer_release
 from workbench.tape.opened_commit import OpenedCommit
-from workbench.tape.recorder import PLACE, Recorder
+from workbench.tape.recorder import Recorder
 from workbench.tape.run_files import read_evaluations, with_place_of
 from workbench.tape.run_folder import (
     RunFolder,
@@ -58,8 +59,7 @@ def open_tape(path: PathArgument) -> Tape:
 
     A crashed run is completed first from its journal. That is done in memory if the folder cannot be written, the disk
     is full, another reader is completing it, or the run is of a newer release.
-    While a run is running the tape reaches to the recorder's last commit; before the first, it is built in memory from
-    the journal. It stays as it was when it was opened.
+    The tape of a run that is training has all events so far, and stays as it was when it was opened.
 
     Parameters
     ----------
@@ -159,7 +159,7 @@ def _opened(folder: RunFolder) -> xr.DataTree:
         except StorageFull:
             return _in_memory(folder)
         repository = store.open_repository(folder.tape)
-    return _with_torn_bytes(_tree(repository, folder.tape, written), folder, is_running)
+    return _with_torn_bytes(_tree(repository, folder.tape, written, folder if is_running else None), folder, is_running)
 
 
 def _with_torn_bytes(tree: xr.DataTree, folder: RunFolder, written: bool = False) -> xr.DataTree:
@@ -224,9 +224,15 @@ def _record_in_memory(folder: RunFolder) -> Any:
     return recorder.repository
 
 
-def _tree(repository: Any, path: Path, written: bool = False) -> xr.DataTree:
+def _read_newest(repository: Any, running: RunFolder | None) -> Any:
+    """Return the store of the newest commit, with the later records of a run that is ``running``."""
+    zarr_store = store.read_store(repository)
+    return zarr_store if running is None else add_uncommitted(zarr_store, running)
+
+
+def _tree(repository: Any, path: Path, written: bool = False, running: RunFolder | None = None) -> xr.DataTree:
     with reading(path):
-        zarr_store = store.read_store(repository)
+        zarr_store = _read_newest(repository, running)
         tables = list(dict.fromkeys(group.where for group in GROUPS.values()))
         attrs, *titles = read_group_attributes(zarr_store, ["", *tables])
         place = attrs.pop(PLACE, {})  # it says nothing about the run
@@ -306,7 +312,7 @@ class _TapeArray(BackendArray):
 
 
 class TapeSummary(NamedTuple):
-    """State of a tape at its newest commit; the journal of a lost run may hold more.
+    """State of a tape; the journal of a lost run may hold more.
 
     ``losses`` are those of all evaluations [nat per byte], ``val_loss`` is the last one, and ``tokens`` were merged by
     then. ``changed``: it is a what-if, or a setting changed while it ran. ``has_weightless_work``: some contributions
@@ -327,9 +333,11 @@ def read_summary(path: Path) -> TapeSummary:
     """Return the state of a tape, given its run folder or its own folder."""
     folder = RunFolder(path)
     inner = folder.tape if folder.tape.is_dir() else path
-    repository = _record_in_memory(folder) if _is_summarised_from_journal(folder) else store.open_repository(inner)
+    is_from_journal = _is_summarised_from_journal(folder)
+    repository = _record_in_memory(folder) if is_from_journal else store.open_repository(inner)
+    is_running = not is_from_journal and held(folder.journal_lock)
     with reading(inner):
-        zarr_store = store.read_store(repository)
+        zarr_store = _read_newest(repository, folder if is_running else None)
         attrs = check_root(read_root_group(zarr_store), inner)
         paths = ("evals/loss", "evals/tokens", "contributions/weight")
         columns = open_columns(zarr_store, attrs["rows"], inner, ["evals", "contributions"], only=paths)

@@ -15,35 +15,22 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-import msgspec
-
-from workbench.tape.errors import TapeError, first_line, reading
-from workbench.tape.journal.file import JournalContents, read_header, read_journal
-from workbench.tape.journal.hash_chain import ChainHead, extend_chain
+from workbench.tape.commit_builder import SLICE_BYTES, CommitBuilder
+from workbench.tape.errors import reading
+from workbench.tape.journal.file import JournalContents, read_header
 from workbench.tape.run_folder import FileLock, RunFolder, open_run_folder
-from workbench.tape.schema import GROUPS
 from workbench.tape.slices import columns as sliced_columns
 from workbench.tape.slices.stored_extents import ATTRIBUTE as EXTENTS
 from workbench.tape.slices.tape import SlicedTape
 from workbench.tape.store import repository
 from workbench.tape.store.arrays import StoreItem, encode_group_metadata
 from workbench.tape.store.batches import ColumnarRecords
-from workbench.tape.store.columns import (
-    build_root_attributes,
-    check_root,
-    encode_header_attributes,
-    open_columns,
-    read_columns,
-    read_root_group,
-)
-from workbench.tape.store.tables import RecorderPlace, TapeTables
+from workbench.tape.store.columns import open_columns, read_root_group
 from workbench.utils.ownership import vacate
 from workbench.utils.run_layout import TAPE_DRAFT, TAPE_LAYOUT
 
-SLICE_BYTES = 8 << 20
-"""Most bytes of the journal in one commit, which bounds the memory of a long drain."""
-PLACE = "recorder_place"
-"""Root attribute with the `RecorderPlace`."""
+COMMIT_INTERVAL_S = 10.0
+"""Least time between two commits while a run trains. Readers add what the journal holds beyond the last one."""
 COMPACT_COMMITS = 500
 """Commits between two compactions."""
 KEEP_S = 600.0
@@ -54,17 +41,13 @@ COST_EMA_FACTOR = 0.125
 """Weight of the latest drain in the moving average of the cost."""
 
 
-def drain_interval_s(elapsed_s: float, cost_s: float = 0.0) -> float:
-    """Return the seconds between two drains of a run that is ``elapsed_s`` old: 1 in the first hour, then 10.
+def drain_interval_s(cost_s: float = 0.0) -> float:
+    """Return the seconds between two drains, each of which commits the journal's new records to the tape.
 
-    A drain commits the journal's new records to the tape. The interval is longer if one costs much processor time
-    (``cost_s``): recording takes at most 1 % of the cores.
+    The interval is longer if one costs much processor time (``cost_s``): recording takes at most 1 % of the cores.
     """
     cores = os.cpu_count() or 1
-    affordable_interval_s = cost_s / (SHARE_MAX * cores)
-    if elapsed_s < 3600.0:
-        return max(1.0, affordable_interval_s)
-    return max(10.0, affordable_interval_s)
+    return max(COMMIT_INTERVAL_S, cost_s / (SHARE_MAX * cores))
 
 
 class Recorder:
@@ -85,10 +68,6 @@ class Recorder:
 
     repository: Any
     """The tape's repository; None while a lazy recorder has not made one."""
-    offset: int
-    """Bytes of the journal that the tape holds."""
-    closed: bool
-    """Whether the tape is marked as complete."""
 
     def __init__(
         self, run_folder: str | Path | RunFolder, *, in_memory: bool = False, steps: int = 0, lazy: bool = False
@@ -101,7 +80,6 @@ class Recorder:
         self._drain_cost_s = 0.0  # a moving average, 0 before the first drain
         self._commits_since_compaction = 0
         self._commit_times: deque[tuple[float, datetime]] = deque()  # by the monotonic clock and by the wall clock
-        self._unwritten_groups: list[StoreItem] = []
 
         # Before the lock, whose file would change a folder that turns out to hold no run.
         self.header = read_header(self.folder.journal)
@@ -110,10 +88,10 @@ class Recorder:
         if not in_memory:
             self._lock = FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
         try:
-            self._header_attributes = encode_header_attributes(self.header)
+            self._builder = CommitBuilder(self.folder, self.header, lambda: repository.read_store(self.repository))
             if in_memory:
                 self.repository = repository.create(path=None)
-                self._start_empty_tables()
+                self._builder.start_empty(self._expected_steps)
                 self._commit("new tape")
             else:
                 self._load_newest_commit()
@@ -142,75 +120,34 @@ class Recorder:
             if re.fullmatch(TAPE_DRAFT, path.name):
                 shutil.rmtree(path, ignore_errors=True)
 
-    def _start_empty_tables(self) -> None:
-        """Set the recorder's state to that before the first commit."""
-        self._tables = TapeTables(stored_seqs=self._read_stored_seqs)
-        self.offset = 0
-        self.closed = False
-        self._chain_head = ChainHead()
-
-        # An imported log knows its size in advance, which saves rechunking at the end.
-        replicas = self.header.get("imported", {}).get("replicas", ())  # the log's learners
-        for name in ("events", "steps"):
-            table = self._tables.tables[name]
-            if self._expected_steps > table.chunk:
-                table.chunk = repository.choose_final_chunk_rows(self._expected_steps, table.chunk, width=len(replicas))
-
-        self._unwritten_groups = []
-        group_paths = dict.fromkeys(group.where for group in GROUPS.values())  # some tables share a Zarr group
-        for group_path in group_paths:
-            metadata = encode_group_metadata({"long_name": GROUPS[group_path].title})
-            self._unwritten_groups.append((f"{group_path}/zarr.json", metadata))
-
     def _load_newest_commit(self) -> None:
         """Set the recorder's state to that of the tape's newest commit, if any. Refuse the tape of another run."""
         if self.repository is None:
             if not self.folder.tape.exists():
-                self._start_empty_tables()
+                self._builder.start_empty(self._expected_steps)
                 return
             self.repository = repository.open_repository(self.folder.tape, as_writer=True)
+        self._builder.load()
 
-        self._unwritten_groups = []
-        with reading(self.folder.tape):
-            store = repository.read_store(self.repository)
-            attrs = check_root(read_root_group(store), self.folder.tape)
-            if attrs["run_id"] != self.header.get("run_id", ""):
-                raise TapeError(
-                    f"{self.folder.tape} is the tape of run {attrs['run_id']!r}, but the journal beside it is of "
-                    f"{self.header.get('run_id')!r}; move one of them away"
-                )
+    @property
+    def offset(self) -> int:
+        """Bytes of the journal that the tape holds."""
+        return self._builder.offset
 
-            self.offset = int(attrs["journal_offset"])
-            self.closed = bool(attrs["closed"])
-            if "journal_head" in attrs:  # the hash of the journal up to the offset
-                self._chain_head = ChainHead(head=attrs["journal_head"], offset=self.offset)
-            else:  # the next commit hashes the journal from its start
-                self._chain_head = ChainHead()
-
-            columns = open_columns(store, attrs["rows"], self.folder.tape)
-            place = None  # says which old rows need not be read
-            if PLACE in attrs:
-                place = msgspec.convert(attrs[PLACE], RecorderPlace, str_keys=True)
-            self._tables = TapeTables(
-                words=attrs["words"], arrays=columns, stored_seqs=self._read_stored_seqs, place=place
-            )
-
-    def _read_stored_seqs(self, start: int, stop: int) -> list[Any]:
-        """Return the columns ``process`` and ``seq`` of a range of events in the newest commit."""
-        with reading(self.folder.tape):
-            store = repository.read_store(self.repository)
-            attrs = read_root_group(store)
-            columns = open_columns(store, attrs["rows"], self.folder.tape, tables=["events"])
-            return read_columns([columns["events/process"], columns["events/seq"]], slice(start, stop))
+    @property
+    def closed(self) -> bool:
+        """Whether the tape is marked as complete."""
+        return self._builder.closed
 
     @property
     def events(self) -> int:
         """Number of events on the tape."""
-        return self._tables.events
+        return self._builder.tables.events
 
-    def interval_s(self, elapsed_s: float) -> float:
-        """Return the seconds until the next drain of a run that is ``elapsed_s`` old (`drain_interval_s`)."""
-        return drain_interval_s(elapsed_s, self._drain_cost_s)
+    @property
+    def interval_s(self) -> float:
+        """Time until the next drain of a run that trains (`drain_interval_s`)."""
+        return drain_interval_s(self._drain_cost_s)
 
     def drain(self, last: bool = False, limit_bytes: int | None = None) -> int:
         """Commit the journal's new records to the tape, and return their number. The journal is not changed.
@@ -246,12 +183,8 @@ class Recorder:
         # Later records wait for the next call, otherwise this one might never end.
         with reading(self.folder.journal):
             journal_bytes = self.folder.journal.stat().st_size
-        slice_bytes = limit_bytes or SLICE_BYTES
 
-        while self.offset < journal_bytes:
-            contents = read_journal(self.folder.journal, self.offset, slice_bytes)
-            if contents.offset == self.offset:  # the next frame is only half written
-                return
+        for contents in self._builder.read_new_slices(journal_bytes, limit_bytes or SLICE_BYTES):
             closes_tape = is_last_drain and contents.offset >= journal_bytes
             self._write_or_reset(partial(self._commit_slice, contents, closes_tape))
             if limit_bytes:
@@ -291,7 +224,7 @@ class Recorder:
             vacate(self.folder.tape, TAPE_LAYOUT)  # deletes the tape's own files, and moves any others aside
             self._commit_times.clear()
             self.repository = None
-            self._start_empty_tables()
+            self._builder.start_empty(self._expected_steps)
             self._commit("new tape")
             return True
         return False
@@ -299,55 +232,32 @@ class Recorder:
     def _commit_slice(self, contents: JournalContents, closes_tape: bool = False) -> None:
         """Add one slice of the journal to the tables and commit it. After any error, return to the last commit."""
         try:
-            self._tables.add_contents(contents)
-            self.offset = contents.offset
-            self.closed = False
+            self._builder.add(contents)
             if closes_tape:
                 self._commit_as_closed()
             else:
                 self._commit(f"events to {self.events}")
         except BaseException as error:
             self._load_newest_commit()
-            is_bad_value = isinstance(error, ArithmeticError | TypeError | ValueError)
-            if is_bad_value and not isinstance(error, TapeError):
-                raise TapeError(
-                    f"{self.folder.journal} holds a record near byte {self.offset} that the tape cannot hold: "
-                    f"{first_line(error)}"
-                ) from error
+            if bad_value := self._builder.describe_bad_value(error):
+                raise bad_value from error
             raise
 
     def _commit(self, message: str) -> None:
         """Write the changes to the tables, and the journal's offset and hash, in one transaction."""
-        attrs = build_root_attributes(
-            self._header_attributes,
-            words=self._tables.words.words,  # the texts that columns store as codes
-            journal_offset=self.offset,
-            rows=self._tables.rows,
-            closed=self.closed,
-        )
-        self._chain_head = extend_chain(self.folder.journal, self._chain_head, self.offset)
-        attrs["journal_head"] = self._chain_head.head
-        attrs[PLACE] = self._tables.settle_rows()  # what a later recorder needs to continue from here
-
-        root_metadata = ("zarr.json", encode_group_metadata(attrs))
-        metadata = [*self._unwritten_groups, root_metadata, *self._tables.encode_metadata()]
-        chunks = self._tables.encode_chunks()
+        metadata, chunks = self._builder.encode()
         if self.repository is None:
             self._create_tape_folder(metadata, chunks, message)
         else:
             repository.commit(self.repository, metadata, chunks, message)
 
-        self._tables.mark_committed()
-        self._unwritten_groups = []
+        self._builder.mark_committed()
         self._commits_since_compaction += 1
         self._commit_times.append((time.monotonic(), repository.now()))
 
     def _commit_as_closed(self) -> None:
         """Commit the tape marked as complete. This releases nothing."""
-        self.closed = True
-        # Columns of codes list the vocabulary in their metadata, and it may have grown since a table's last row.
-        for table in self._tables.tables.values():
-            table.mark_metadata_dirty()
+        self._builder.mark_closed()
         self._commit("closed")
 
     def _drop_old_commits(self) -> None:
@@ -384,9 +294,9 @@ class Recorder:
         if not self.closed:  # the journal had nothing new, or ends in a torn frame
             self._commit_as_closed()
 
-        tables = self._tables.tables
+        tables = self._builder.tables.tables
         tables_with_several_chunks = [name for name, table in tables.items() if table.rows > table.chunk]
-        repository.rechunk(self.repository, self._tables.words.words, tables_with_several_chunks)
+        repository.rechunk(self.repository, self._builder.tables.words.words, tables_with_several_chunks)
         self._store_extents()
         repository.compact(self.repository, repository.now())
 

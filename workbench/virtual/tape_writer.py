@@ -26,9 +26,6 @@ from workbench.training.checkpoints.write_errors import MakeRoom
 
 logger = logging.getLogger(__name__)
 
-COMMIT_INTERVAL_MIN_S = 10.0
-"""Least wall time before the tape's first commit, and between two. No live page waits for them, and training does."""
-
 
 class RecordMonitor:
     """Reader of a run's new records, which logs warnings and collects the evidence for stopping the run early.
@@ -140,8 +137,7 @@ class TapeWriter:
         self.monitor = RecordMonitor(watches_data="script" in header and watches_same_data(from_toml(header["config"])))
         self.make_room: MakeRoom = lambda: False
 
-        self._started_s = time.monotonic()
-        self._last_update_s = self._started_s
+        self._last_update_s = time.monotonic()
 
     def append(self, inputs: list[InputRow], records: list[Record]) -> None:
         """Write inputs of a state machine and the resulting records to the journal, and show these to the monitor."""
@@ -153,8 +149,7 @@ class TapeWriter:
     def update_tape_if_due(self) -> None:
         """Copy the journal's new records to the tape and to TensorBoard, if the interval between commits has passed."""
         now_s = time.monotonic()
-        interval_s = max(COMMIT_INTERVAL_MIN_S, self.recorder.interval_s(now_s - self._started_s))
-        if now_s - self._last_update_s < interval_s:
+        if now_s - self._last_update_s < self.recorder.interval_s:
             return
 
         self._last_update_s = now_s

@@ -1,4 +1,4 @@
-"""Recorder process: it turns the journal into the tape about once a second, and closes the tape at the end."""
+"""Recorder process: it turns the journal into the tape and the log for TensorBoard, and closes the tape at the end."""
 
 import logging
 import os
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+TURN_S = 1.0
+"""Time between two looks at the journal. Only some of them commit the tape."""
 WRITER_LIMIT_S = 10.0
 ORPHAN_LIMIT_S = 8.0
 STANDBY_PAUSE_S = 10.0
@@ -41,16 +43,18 @@ def main(link: ProcessLink[FromRecorder, CloseMessage], arguments: ProcessArgume
         return 3
     tensorboard = TensorBoardFollower(folder, recorder.header)
     link.send({"up": True})
-    began = time.monotonic()
+    next_drain_s = 0.0
     has_caught_up = False
     while True:
         work_marks.mark_loop(work_marks.Phase.IDLE, step=recorder.offset)
-        message = link.receive(recorder.interval_s(time.monotonic() - began))
+        message = link.receive(TURN_S)
         work_marks.beat(step=recorder.offset)
         if link.closed or (message is not None and "close" in message):
             break
         try:
-            recorder.drain()
+            if time.monotonic() >= next_drain_s:
+                recorder.drain()
+                next_drain_s = time.monotonic() + recorder.interval_s
             tensorboard.follow()
             if not has_caught_up:
                 has_caught_up = link.send({"caught_up": True})

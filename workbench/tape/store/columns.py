@@ -12,13 +12,12 @@ from typing import Any
 
 import msgspec
 import numpy as np
-from zarr.core.sync import sync
 
 from workbench.tape.errors import TapeError, damaged
 from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec, VariableSpec
 from workbench.tape.store.arrays import CHUNK_WIDTH_STEP, ceil_div, decode_chunk, encode_array_metadata, get_dims
-from workbench.tape.store.fetching import fetch_keys
+from workbench.tape.store.fetching import fetch_keys, list_chunk_numbers
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
 from workbench.utils.stored_versions import check_known
 
@@ -365,16 +364,8 @@ def _check_size(column: StoredColumn, row_count: int, path: Path) -> None:
     if column.variable.added or column.nbytes <= UNCHECKED_BYTES:
         return
     needed_chunks = ceil_div(row_count, column.chunks[0])
-    if sync(_count_stored_chunks(column)) < needed_chunks:
+    if len(list_chunk_numbers(column.store, column.path)) < needed_chunks:
         raise damaged(path, f"{name} claims {column.nbytes} bytes, but the store lacks the chunks for them")
-
-
-async def _count_stored_chunks(column: StoredColumn) -> int:
-    """Return the number of a column's chunks along the rows by listing the store, without trusting its shape."""
-    numbers = set()
-    async for coordinates in column.store.session.chunk_coordinates(f"/{column.path}"):
-        numbers.add(coordinates[0])
-    return len(numbers)
 
 
 def encode_header_attributes(header: Mapping[str, Any]) -> dict[str, msgspec.Raw]:

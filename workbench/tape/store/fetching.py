@@ -1,8 +1,8 @@
 """Fetching of many keys of a Zarr store in one call. A call to Icechunk costs far more than a small value in it."""
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 from zarr.abc.buffer import BufferPrototype
 from zarr.buffer import cpu
@@ -24,8 +24,19 @@ class _OptionalBuffer(cpu.Buffer):
 _PROTOTYPE = BufferPrototype(buffer=_OptionalBuffer, nd_buffer=cpu.NDBuffer)
 
 
+class OverlaidStore(NamedTuple):
+    """The store of a commit, and values in memory that replace some of its keys or add to them."""
+
+    committed: Any
+    values: Mapping[str, bytes]
+
+
 def fetch_keys(store: Any, keys: Sequence[str]) -> list[bytes | None]:
     """Return the values of keys of a store; None for a key that was never written. Raises the store's read errors."""
+    if isinstance(store, OverlaidStore):
+        stored_keys = [key for key in keys if key not in store.values]
+        stored = dict(zip(stored_keys, fetch_keys(store.committed, stored_keys), strict=True))
+        return [stored[key] if key in stored else store.values[key] for key in keys]
     if not keys:
         return []
     return sync(_fetch_keys(store, keys))
@@ -42,3 +53,16 @@ async def _fetch_keys(store: Any, keys: Sequence[str]) -> list[bytes | None]:
         buffers[index] = buffer
 
     return [None if buffer is None else buffer.to_bytes() for buffer in buffers]
+
+
+def list_chunk_numbers(store: Any, path: str) -> set[int]:
+    """Return the numbers along the rows of the chunks that a store has of the array at ``path``."""
+    if not isinstance(store, OverlaidStore):
+        return sync(_list_chunk_numbers(store, path))
+    prefix = f"{path}/c/"
+    coordinates = [key.removeprefix(prefix) for key in store.values if key.startswith(prefix)]
+    return list_chunk_numbers(store.committed, path) | {int(text.partition("/")[0]) for text in coordinates}
+
+
+async def _list_chunk_numbers(store: Any, path: str) -> set[int]:
+    return {coordinates[0] async for coordinates in store.session.chunk_coordinates(f"/{path}")}
