@@ -14,8 +14,8 @@ from workbench.health.data_waits import DataWaitTracker
 from workbench.health.injected_limits import FAULT_RECORDS, InjectedLimits
 from workbench.health.window import TIMING_KEYS, WINDOW_INTERVALS, WINDOW_INTERVALS_MIN, WINDOW_KINDS, measure
 from workbench.protocol.details import changed_values
-from workbench.protocol.records import Kind, Record, learner_of
-from workbench.protocol.settings import values_in_force
+from workbench.protocol.records import NEVER, Kind, Record, learner_of
+from workbench.protocol.settings import SECOND, values_in_force
 from workbench.protocol.syncer.shards import count_shards
 from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer_status import LongRounds, LostWork, SyncerStatus
@@ -24,6 +24,8 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_RECORDS_MAX = 100_000
 """Records after which an interval is given up: measuring more would hold the syncer up."""
+DIAGNOSIS_EVERY_NS = 2 * SECOND
+"""Least time between the ends of two windows that are diagnosed. With short steps each would cost a merge's time."""
 
 
 class HealthMonitor:
@@ -44,7 +46,8 @@ class HealthMonitor:
         self._intervals: deque[list[Record]] = deque(maxlen=WINDOW_INTERVALS)
         self._open_interval: list[Record] = []
         self._merges = 0
-        self._has_moved = False
+        self._window_end_ns = NEVER
+        self._diagnosed_end_ns = NEVER
         self._lost_work: list[LostWork] = []
         self._merged_shares: dict[str, float] = {}
         self._long_rounds: LongRounds | None = None
@@ -72,14 +75,15 @@ class HealthMonitor:
             self._intervals.append(self._open_interval)
             self._open_interval = []
             self._merges = 0
-            self._has_moved = True
+            self._window_end_ns = record.time_ns
         elif len(self._open_interval) > INTERVAL_RECORDS_MAX:
             self._restart()
 
     def add_to(self, status: SyncerStatus, state: SyncerState) -> None:
         """Add the diagnosis of the last window to a status, and give its starved learners the same advice."""
-        if self._has_moved and len(self._intervals) >= WINDOW_INTERVALS_MIN:
-            self._has_moved = False
+        has_moved = self._window_end_ns - self._diagnosed_end_ns >= DIAGNOSIS_EVERY_NS
+        if has_moved and len(self._intervals) >= WINDOW_INTERVALS_MIN:
+            self._diagnosed_end_ns = self._window_end_ns
             try:
                 self._diagnose(state)
             except Exception:  # a report is not worth the syncer
