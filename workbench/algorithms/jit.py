@@ -69,11 +69,12 @@ _STAGGER_BYTES = 5 * _CACHE_LINE_BYTES
 _allocation_counter = itertools.count()
 
 
-def aligned(shape: tuple[int, ...], dtype: Any = np.float32) -> np.ndarray:
+def aligned(shape: tuple[int, ...], dtype: Any = np.float32, is_zeroed: bool = True) -> np.ndarray:
     """Allocate zeros whose rows (last axis) start at cache lines, and at staggered offsets in their memory pages.
 
     Vectors that cross cache lines load slower. A cache with 8 ways holds only 8 vectors with equal offsets in their
-    pages, so merging 8 learners would be a sixth slower without the stagger.
+    pages, so merging 8 learners would be a sixth slower without the stagger. A caller that writes all elements
+    saves a pass over them with ``is_zeroed=False``.
     """
     element_bytes = np.dtype(dtype).itemsize
     leading_shape = shape[:-1]
@@ -85,7 +86,8 @@ def aligned(shape: tuple[int, ...], dtype: Any = np.float32) -> np.ndarray:
         stride_bytes += (_STAGGER_BYTES - stride_bytes) % _PAGE_BYTES
     nbytes = math.prod(leading_shape) * stride_bytes
 
-    buffer = np.zeros(nbytes + _PAGE_BYTES, np.uint8)
+    allocate = np.zeros if is_zeroed else np.empty
+    buffer = allocate(nbytes + _PAGE_BYTES, np.uint8)
     wanted_page_offset = _STAGGER_BYTES * next(_allocation_counter)
     start = (wanted_page_offset - buffer.ctypes.data) % _PAGE_BYTES
 

@@ -231,8 +231,8 @@ class Connections:
             self.drop(link)
         else:
             message = link.receiver.take_frame(kind, part, channel)
-            self.refused.update(link.receiver.payload_errors)
-            link.receiver.payload_errors.clear()
+            while link.receiver.payload_errors:
+                self.refused[link.receiver.payload_errors.pop()] += 1
             if message is None:
                 return
             if link.awaited is not None and channel == BULK:

@@ -148,7 +148,7 @@ class LearnerLink(ConnectionAttempt):
             raise FrameError("reference")
         size = self._sizes[message.fragment]
         recycled = self._commons.recycled
-        theta = aligned((size,)) if recycled is None else recycled.take(size)
+        theta = aligned((size,), is_zeroed=False) if recycled is None else recycled.take(size)
         self._updates.read(self.committed, message.fragment, descriptor, theta)
         return payloads.keep(theta.view(), lambda: None)
 

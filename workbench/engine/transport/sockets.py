@@ -32,7 +32,10 @@ GONE_EVENTS = (
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
 )
 
+# Plain numbers, since operators on ZeroMQ's enums run in Python.
 READABLE = int(zmq.POLLIN)
+LAST_PART = int(zmq.NOBLOCK)
+EARLIER_PART = int(zmq.NOBLOCK | zmq.SNDMORE)
 
 type Socket = zmq.Socket[Any]
 
@@ -232,12 +235,14 @@ def bind_pair(sockets: Sequence[Socket], place: str) -> str:
 
 
 def transmit(socket: Socket, parts: Sequence[Any], zero_copy: bool = False) -> Any:
-    """Send one frame without waiting; with ``zero_copy`` return a tracker of the memory that is read later.
+    """Send one frame without waiting; with ``zero_copy`` return a tracker of its last part, which is read later.
 
     `ChannelFull` if the peer takes no more now, `PeerUnreachable` if it is gone.
     """
     try:
-        return socket.send_multipart(parts, zmq.NOBLOCK, copy=not zero_copy, track=zero_copy)
+        for part in parts[:-1]:
+            socket.send(part, EARLIER_PART)
+        return socket.send(parts[-1], LAST_PART, copy=not zero_copy, track=zero_copy)
     except zmq.Again:
         raise ChannelFull from None
     except zmq.ZMQError as error:
@@ -298,7 +303,7 @@ class WaitSet:
             self._poller.modify(socket, zmq.POLLIN)
         if self._fd in ready:
             self._drain()
-        self._ready = sorted(fd for fd in self._watched if fd in ready)
+        self._ready = sorted(self._watched & ready)
         return ready
 
     def close(self) -> None:

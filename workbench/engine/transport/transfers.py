@@ -33,7 +33,7 @@ class BufferPool:
     def take(self, nbytes: int) -> np.ndarray:
         """Lend a buffer, uint8 (nbytes,), that is aligned to 64 bytes."""
         if not self._reuses:
-            return aligned((nbytes,), np.uint8)
+            return aligned((nbytes,), np.uint8, is_zeroed=False)
 
         allocation = None
         if self._free:
@@ -43,7 +43,7 @@ class BufferPool:
             allocation = self._free.pop(min(first_fitting, largest))
             self._free_bytes -= allocation.nbytes
         if allocation is None or allocation.nbytes < nbytes:
-            allocation = aligned((nbytes,), np.uint8)
+            allocation = aligned((nbytes,), np.uint8, is_zeroed=False)
 
         self._lent_by_address[allocation.ctypes.data] = allocation
         return allocation[:nbytes]
@@ -107,7 +107,7 @@ class StagingArea:
         for staged in idle_buffers:
             if staged.buffer.nbytes == nbytes:
                 return staged
-        return StagedBuffer(aligned((nbytes,), np.uint8))
+        return StagedBuffer(aligned((nbytes,), np.uint8, is_zeroed=False))
 
 
 class QueuedFrame(NamedTuple):

@@ -10,7 +10,6 @@ from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.syncer_arithmetic import is_sound
 from workbench.config import RunConfig
-from workbench.config.capabilities import steps_in_process
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.training.checkpoints.states import TAKEN
 from workbench.training.learner.bases import FragmentBases
@@ -39,7 +38,6 @@ class ContributionEncoder:
         self._contexts = contexts
         self._statistic_spans = statistic_spans  # by fragment
         self._sends_gradient = config.inner.payload == "gradient"
-        self._is_scripted = not steps_in_process(config)
 
         # By fragment, then by local step
         fragments = range(config.fragments)
@@ -91,7 +89,7 @@ class ContributionEncoder:
             ctx = self._contexts.make_for_codec(fragment, local_step, base_version, time_s, elapsed)
 
         with LogCollector() as collector:
-            if self._is_scripted and codec == "f32":  # no further copy: the buffer is aligned, and nobody writes it
+            if codec == "f32":  # no further copy, since nobody writes these values
                 encoded = EncodedContribution(values)
             else:
                 encoded = encode_contribution(fragment, values, base, codec, codec_state, ctx, statistic_spans)

@@ -94,6 +94,6 @@ def copy_incoming(theta: np.ndarray) -> IncomingFragment:
 
 def copy_aligned(flat: np.ndarray) -> np.ndarray:
     """Return a copy in aligned memory, whose tensors a CPU device can use in place."""
-    copy = aligned(flat.shape, flat.dtype)
+    copy = aligned(flat.shape, flat.dtype, is_zeroed=False)
     copy[...] = flat
     return copy

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import numpy as np
 
+from workbench.algorithms.jit import aligned
 from workbench.algorithms.round_schedule import RoundSchedule
 from workbench.config import RunConfig
 from workbench.config.capabilities import steps_in_process
@@ -69,9 +70,8 @@ class FragmentPublisher:
         if local_step in due_copies and local_step != self._published.get_step(fragment):
             return due_copies[local_step]
 
-        buffer = None
-        if self._is_scripted:
-            buffer = self._buffers.take(self._params.layouts[fragment].size)
+        size = self._params.layouts[fragment].size
+        buffer = self._buffers.take(size) if self._is_scripted else aligned((size,), is_zeroed=False)
         return self._published.read(fragment, local_step, out=buffer)
 
     def list_due_fragments(self, global_step: int) -> list[int]:
