@@ -1,9 +1,11 @@
 """Speed of two learners that fill two cores, beside that of two bare training loops; torchft's DiLoCo for comparison.
 
-Run as ``python -m tests.benchmarks.bench_peer [PAIRS [WINDOW_S]]``. A fragment is merged after every step, which costs
-an engine most. Engine and bare loops take turns, two at once each. With ``TORCHFT_PYTHON=PATH`` in the environment,
-the interpreter of an environment that has torch and torchft, torchft's DiLoCo and its own bare loops take turns with
-them in the same run.
+Run as ``python -m tests.benchmarks.bench_peer [PAIRS [WINDOW_S]]``. Engine and bare loops take turns, two at once each.
+With ``TORCHFT_PYTHON=PATH`` in the environment, the interpreter of an environment that has torch and torchft, torchft's
+DiLoCo and its own bare loops take turns with them in the same run.
+
+Both sides send the whole model once in 12 steps, and are compared at equal merges: with a fragment after every step,
+which is our default and costs an engine most, and with one merge of the whole model.
 """
 
 import json
@@ -18,9 +20,9 @@ from pathlib import Path
 from statistics import mean
 from typing import Any
 
-from tests.benchmarks.rows import Row, print_rows
-from tests.benchmarks.windows import spread_of, steps_s, stopped, watched
-from workbench.config import preset
+from tests.benchmarks.rows import Row, at_least, at_most, figure, print_rows
+from tests.benchmarks.windows import Spread, spread_of, steps_s, stopped, watched
+from workbench.config import RunConfig, preset
 from workbench.engine.launch import launch
 from workbench.engine.microbenchmarks import ReferenceWorkers
 from workbench.tape.journal.file import read_journal
@@ -31,17 +33,37 @@ PAIRS = 10
 WINDOW_S = 2.0
 SETTLE_S = 0.5
 START_S = 120.0
+DEFAULT_SHARE_MIN = 0.88
+"""Share of the bare loops' throughput that the engine must keep with a fragment after every step."""
+LOSS_RATIO_MAX = 0.5
+"""The engine's loss of throughput over torchft's, at equal merges."""
 
 
-def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SETTLE_S, budget=None) -> list[Row]:
-    """Measure by turns; return both ratios, each with its interval. ``model`` is a config, by default ``tiny-4``."""
-    config = (model or preset("tiny-4")).set(
+def run(pairs: int = PAIRS, window_s: float = WINDOW_S) -> list[Row]:
+    """Measure by turns; return the ratios of both sides for both numbers of merges, each with its interval."""
+    rows = []
+    for fragments, budget in ((PERIOD, DEFAULT_SHARE_MIN), (1, None)):
+        with _torchft(fragments) as peer:
+            ours, theirs = measure(preset("tiny-4").set(fragments=fragments), pairs, window_s, peer=peer)
+        merges = f"{fragments} of {PERIOD} steps with a merge"
+        rows += spread_rows(f"{merges}: engine over bare loops", ours, budget)
+        if theirs is not None:
+            rows += spread_rows("  torchft's DiLoCo over its bare loops", theirs)
+            rows.append(at_most("  our loss over its loss", (1 - ours.middle) / (1 - theirs.middle), LOSS_RATIO_MAX))
+    return rows
+
+
+def measure(
+    model: RunConfig, pairs: int, window_s: float, settle_s: float = SETTLE_S, peer: _Peer | None = None
+) -> tuple[Spread, Spread | None]:
+    """Return the throughput of two learners over that of bare loops, for the engine and for the peer, if any."""
+    config = model.set(
         learners=LEARNERS, quorum=LEARNERS, rounds=10**6, eval_every=0, checkpoint_every=0, sync_interval=PERIOD
     )
     alone = []
     windows = []
     theirs = []
-    with tempfile.TemporaryDirectory() as name, ReferenceWorkers(config) as reference, _torchft(model is None) as peer:
+    with tempfile.TemporaryDirectory() as name, ReferenceWorkers(config) as reference:
         folder = Path(name) / "run"
         with launch(config, folder) as engine:
             engine.wait(rounds=2 * config.fragments, timeout_s=START_S)
@@ -58,23 +80,12 @@ def run(pairs: int = PAIRS, window_s: float = WINDOW_S, model=None, settle_s=SET
     for window, others in zip(windows, alone, strict=True):
         together = [mean(steps_s(records, window, learner)) for learner in range(LEARNERS)]
         ratios.append(mean(map(mean, others)) / mean(together))
-    rows = _rows("engine", ratios, budget)
-    return rows + (_rows("torchft's DiLoCo", theirs, None) if theirs else [])
+    return spread_of(ratios), spread_of(theirs) if theirs else None
 
 
-def _rows(words: str, ratios: list[float], budget: float | None) -> list[Row]:
-    spread = spread_of(ratios)
-    return [
-        Row(
-            f"two learners on two cores, {words} over bare loops",
-            spread.middle,
-            "ratio",
-            budget,
-            budget is None or spread.middle >= budget,
-        ),
-        Row("  95 % interval of this median: from", spread.low, "ratio", None, True),
-        Row("  to", spread.high, "ratio", None, True),
-    ]
+def spread_rows(name: str, spread: Spread, budget: float | None = None) -> list[Row]:
+    middle = figure(name, spread.middle, "ratio") if budget is None else at_least(name, spread.middle, budget, "ratio")
+    return [middle, figure("    95 % interval: from", spread.low, "ratio"), figure("    to", spread.high, "ratio")]
 
 
 class _Peer:
@@ -102,9 +113,9 @@ class _Peer:
 
 
 @contextmanager
-def _torchft(tiny: bool) -> Iterator[_Peer | None]:
+def _torchft(fragments: int) -> Iterator[_Peer | None]:
     python = os.environ.get("TORCHFT_PYTHON")
-    if not python or not tiny:
+    if not python:
         yield None
         return
     script = Path(__file__).with_name("torchft_diloco.py")
@@ -120,7 +131,7 @@ def _torchft(tiny: bool) -> Iterator[_Peer | None]:
     try:
         address = _line(lighthouse).strip()
         workers = [
-            subprocess.Popen([python, str(script), str(n), address, str(PERIOD)], **pipes, **quiet)
+            subprocess.Popen([python, str(script), str(n), address, str(PERIOD), str(fragments)], **pipes, **quiet)
             for n in range(LEARNERS)
         ]
         started += workers

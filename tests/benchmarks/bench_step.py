@@ -101,7 +101,8 @@ def memory():
 
 
 def engine():
-    return bench_peer.run(8, 6.0, MODELS["20M on bytes"], settle_s=2.0, budget=0.98)
+    ours, _ = bench_peer.measure(MODELS["20M on bytes"], pairs=8, window_s=6.0, settle_s=2.0)
+    return bench_peer.spread_rows("two learners on two cores, engine over bare loops", ours, budget=0.98)
 
 
 def compiled():

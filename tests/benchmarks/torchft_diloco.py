@@ -58,7 +58,16 @@ def trainer():
     return model, optimizer, step
 
 
-def main(number, lighthouse, period):
+def split_into_fragments(model, count):
+    """Return modules that share out the model's tensors, the largest first and each to the smallest so far."""
+    fragments = [nn.ParameterList() for _ in range(count)]
+    for tensor in sorted(model.parameters(), key=torch.numel, reverse=True):
+        smallest = min(fragments, key=lambda fragment: sum(map(torch.numel, fragment)))
+        smallest.append(tensor)
+    return fragments
+
+
+def main(number, lighthouse, period, fragment_count):
     torch.set_num_threads(1)
     store = torch.distributed.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
     model, optimizer, step = trainer()
@@ -80,8 +89,9 @@ def main(number, lighthouse, period):
         quorum_timeout=LIMIT,
         connect_timeout=LIMIT,
     )
-    outer = torch.optim.SGD(model.parameters(), lr=0.7, momentum=0.9, nesterov=True)
-    with DiLoCo(manager, [model], optimizer, outer, sync_every=period, backup_device=torch.device("cpu")):
+    fragments = split_into_fragments(model, fragment_count)
+    outer = [torch.optim.SGD(fragment.parameters(), lr=0.7, momentum=0.9, nesterov=True) for fragment in fragments]
+    with DiLoCo(manager, fragments, optimizer, outer, sync_every=period, backup_device=torch.device("cpu")):
         print(json.dumps({"parameters": sum(p.numel() for p in model.parameters())}), flush=True)
         for line in sys.stdin:
             asked = json.loads(line)
@@ -95,4 +105,4 @@ def main(number, lighthouse, period):
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3]))
+    main(int(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
