@@ -10,6 +10,7 @@ from workbench.algorithms.digest import digest
 from workbench.config import RunConfig
 from workbench.datasets import Corpus
 from workbench.faults.active import GRADIENT, OPT_STATE, WEIGHTS
+from workbench.training import jax_trainer
 from workbench.training.checkpoints.states import from_bytes, learner_arrays, learner_state
 from workbench.training.learner.fragment_copies import HostCopy, copy_incoming
 from workbench.training.learner_arithmetic import LearnerArithmetic
@@ -53,6 +54,25 @@ def test_step_says_what_it_did(arithmetic: LearnerArithmetic) -> None:
     result = arithmetic.step(1, 1)
     assert result.loss == pytest.approx(np.log(256), abs=0.5)
     assert (result.tokens, result.batch, result.accumulation) == (2 * 16, 2, 1)
+
+
+@pytest.mark.parametrize(("params_beyond_limit", "expected_steps"), [(0, [0, 4, 8]), (-1, [])])
+def test_only_a_large_model_trims_the_heap(
+    config: RunConfig,
+    program: TrainingProgram,
+    monkeypatch: pytest.MonkeyPatch,
+    params_beyond_limit: int,
+    expected_steps: list[int],
+) -> None:
+    step = 0
+    trimmed_steps = []
+    monkeypatch.setattr(jax_trainer, "trim_heap", lambda: trimmed_steps.append(step))
+    monkeypatch.setattr(jax_trainer, "TRIM_FROM_PARAMS", sum(program.fragmentation.sizes) - params_beyond_limit)
+    learner = LearnerArithmetic(config, 0, program, program.fragmentation)
+    learner.state.load(initial_weights(config))
+    for step in range(1, 10):
+        learner.step(step, step)
+    assert trimmed_steps == expected_steps
 
 
 def test_step_of_another_batch_size(arithmetic: LearnerArithmetic) -> None:

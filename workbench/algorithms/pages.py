@@ -42,7 +42,7 @@ def make_writable(*vectors: np.ndarray) -> None:
 
 
 def trim_heap() -> None:
-    """Give the heap's free pages back to the system. Call it after freeing something as large as a learner's state."""
+    """Give the heap's free pages back to the system. Those that are used again cost a page fault each."""
     with suppress(AttributeError):  # only glibc has malloc_trim
         libc = ctypes.CDLL(None)
         libc.malloc_trim(0)

@@ -22,6 +22,7 @@ from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_entries, with_entries
 from workbench.algorithms.logged.traced import split_outputs
+from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.algorithms.sequence_ranges import Ranges, count_sequences
 from workbench.algorithms.syncer_arithmetic import is_sound
@@ -45,6 +46,15 @@ if TYPE_CHECKING:
     from workbench.training.program import TrainingProgram
 
 logger = logging.getLogger(__name__)
+
+TRIM_FROM_PARAMS = 1 << 23
+"""Size of a model on a CPU from which the holes that its steps leave in the heap are given back to the system.
+
+Each step allocates new params. glibc seldom fits an aligned block into the hole of an equal one, so without a trim the
+heap keeps growing, by several times the model's size.
+"""
+TRIM_EVERY_STEPS = 4
+"""A trim after each step would save another 4 % of the memory, but add 3 % to a short step in page faults."""
 
 type _BatchKey = tuple[int, int, int, Ranges]
 """The local step, the size and number of its micro-batches, and any dealt sequences, which determine a batch."""
@@ -94,6 +104,7 @@ class JaxTrainer:
         self._mesh = inner.mesh
         self._is_sharded = mesh_of(inner.mesh) is not None
         self.in_host_memory = self._devices.in_host_memory
+        self._trims_heap = self.in_host_memory and sum(program.fragmentation.sizes) >= TRIM_FROM_PARAMS
 
         self.params: dict[str, Any] = {}
         self.descent: Mapping[str, Any] = {}  # the last step's negative grads, if the learner sends gradients
@@ -226,6 +237,9 @@ class JaxTrainer:
 
         metrics = self._read_metrics(device_metrics, dispatched)
         self.data_wait_ns = self._data_wait.end_step()
+        if self._trims_heap and n % TRIM_EVERY_STEPS == 0:
+            trim_heap()  # now, since the old params are still published, and the next step will reuse their pages
+
         tokens = dispatched.tokens
         if TOKENS in metrics:  # the loss has counted them itself, and a metric is a mean over the micro-batches
             tokens = round(metrics.pop(TOKENS) * accumulation)
@@ -398,6 +412,8 @@ class JaxTrainer:
             self._opt_state = self._devices.fresh_state(self.params, position)
         else:
             self._opt_state = self._devices.put_opt_state(host_opt_state)
+        if self._trims_heap:
+            trim_heap()  # of the old state, or of the warm-up and the compiler
 
     def _unflatten_opt_state(self, leaves: list[np.ndarray]) -> Any:
         train_step = self._program.train_step
