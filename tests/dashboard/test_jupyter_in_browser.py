@@ -90,5 +90,6 @@ def test_the_timeline_fills_the_first_screen_and_follows_its_parameters(
     output.get_by_role("tab", name="export").click()  # the figures would slow down the tests that follow
     output.get_by_role("button", name="Perfetto:").wait_for()
     assert "event=" not in page.url
+    page.wait_for_function("Bokeh.documents.flatMap(document => document.roots()).some(root => root.debounce === 0)")
     assert notebook.output(FIGURE).get_by_role("alert").count() == 0, "Panel misses nothing under a prefix"
     assert "Traceback" not in notebook.output(BIND).inner_text()

@@ -1,9 +1,13 @@
 const ASK_MS = 1500;  // between two questions to a server that was lost
 const LAYOUT_MAX = 65536;  // characters of a layout file; one more is sent, so that the server can refuse it
-export function render({ model, el }) {
+export function render({ model, el, view }) {
   el.style.display = "none";
-  if (model.embedded) whenEmbedded(model, el, cell => connect(model, cell));
-  else connect(model, null);
+  if (!model.embedded) {
+    connect(model, null);
+    return;
+  }
+  whenEmbedded(model, el, cell => connect(model, cell));
+  model.on("pong", () => view.model.document?.roots().forEach(sendAtOnce));
 }
 
 // cell: the box of an embedded view, or null for a whole page

@@ -55,3 +55,9 @@ const sendByModel = manager => {
     } while (events.length);
   };
 };
+
+// Panel holds each event of a cell back for 50 ms, which is half of a step of the cursor. Events that come while the
+// kernel is at work still wait for its answer, and are sent together.
+const sendAtOnce = manager => {
+  if (manager.process_events) manager.setv({ debounce: 0 }, { sync: false });
+};
