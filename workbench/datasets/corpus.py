@@ -4,6 +4,7 @@ import lzma
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import replace
+from functools import cached_property
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -87,7 +88,7 @@ class Corpus:
             self._shards[learners] = tuple(self.stream(files.chosen(indices)) for indices in assigned)
         return self._shards[learners][learner % learners]
 
-    @property
+    @cached_property
     def manifest(self) -> list[dict[str, Any]]:
         """Rows of the data manifest for a journal and a tape, by path and start: a file, or the part of one in a split.
 
@@ -95,21 +96,7 @@ class Corpus:
         xxh3-64, ``split`` ``train`` or ``heldout``. A tokenized corpus also has their number, ``tokens``. A marked
         one has that, and how many of them are ``scored``.
         """
-        rows = [
-            {
-                "path": file.name,
-                "start": file.start,
-                "bytes": file.size * np.dtype(file.dtype).itemsize,
-                "digest": f"{digest:016x}",
-                "split": split,
-                **({"tokens": file.size} if self.tokenized else {}),
-                **({"tokens": file.size, "scored": scored} if self.is_marked else {}),
-            }
-            for split, stream in (("train", self.train), ("heldout", self.heldout))
-            for file, digest, scored in zip(
-                stream.files, stream.digests.tolist(), stream.scored_counts.tolist(), strict=True
-            )
-        ]
+        rows = [*_list_manifest_rows(self.train, "train"), *_list_manifest_rows(self.heldout, "heldout")]
         return sorted(rows, key=itemgetter("path"))  # of one file the beginning is trained on
 
     def describe(self) -> str:
@@ -136,6 +123,25 @@ class Corpus:
         reasons = "; ".join(self.warnings[:3])
         files = len(self.warnings) + len({*self.train.files.names, *self.heldout.files.names})
         return f"{len(self.warnings):,} of {files:,} files in {path:.200} are left out: {reasons}{more}"
+
+
+def _list_manifest_rows(stream: TokenStream, split: str) -> list[dict[str, Any]]:
+    """Return the rows of `Corpus.manifest` for the files of one split."""
+    files = stream.files
+    sizes = files.sizes.tolist()
+    token_bytes = {dtype: np.dtype(dtype).itemsize for dtype in set(files.dtypes)}
+    columns = zip(files.names, files.starts.tolist(), sizes, files.dtypes, stream.digests.tolist(), strict=True)
+    rows = [
+        {"path": name, "start": start, "bytes": size * token_bytes[dtype], "digest": f"{digest:016x}", "split": split}
+        for name, start, size, dtype, digest in columns
+    ]
+    if stream.tokenized or stream.is_marked:
+        for row, size in zip(rows, sizes, strict=True):
+            row["tokens"] = size
+    if stream.is_marked:
+        for row, scored in zip(rows, stream.scored_counts.tolist(), strict=True):
+            row["scored"] = scored
+    return rows
 
 
 def differences(recorded: Sequence[Mapping[str, Any]], corpus: Corpus) -> tuple[list[str], list[str]]:

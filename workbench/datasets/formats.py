@@ -29,6 +29,7 @@ BY_MAGIC = {
     b"\x93NUMPY": "npy",
     **{magic.to_bytes(4, "little"): "llm.c" for magic, _ in LLMC_DTYPES},
 }
+_MAGICS = tuple(BY_MAGIC)
 NOT_TOKENS = (b"PK\x03\x04", b"GGUF", b"\x80\x04\x95", b"\x80\x05\x95", (20240522).to_bytes(4, "little"))
 """First bytes of other ``.bin`` files: PyTorch checkpoints, GGUF, pickles, llm.c's multiple-choice evaluations."""
 PROSE_SUFFIXES = (".txt", ".text", ".raw", ".tokens", "")
@@ -72,9 +73,8 @@ def detect_format(file: SourceFile, head: bytes, asked: str) -> str:
         return UNKNOWN
     if suffix == ".bin" and os.path.lexists(index_of(file.location)):
         return "Megatron"
-    for magic, format in BY_MAGIC.items():
-        if head.startswith(magic):
-            return format
+    if head.startswith(_MAGICS):
+        return next(format for magic, format in BY_MAGIC.items() if head.startswith(magic))
     compressed = bool(COMPRESSED.match(head))
     if asked in HEADERLESS and not compressed and (suffix == ".bin" or not _is_text(head)):
         return asked

@@ -64,8 +64,8 @@ class NamePart(NamedTuple):
 
 def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
     """Return the splits of a corpus, by the rules in this module's docstring."""
-    data = _files_with_splits(files)
-    if not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in data):
+    data = _files_with_splits(files) if _has_split_word(files) else []
+    if not _has_split_word(data):
         return NamedSplits(set(), set(), [])
     paths = _below_shared_folders(data)
     parts = {file: _parts_of(path) for file, path in paths.items()}
@@ -98,6 +98,11 @@ def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
     return _named_splits(words)
 
 
+def _has_split_word(files: Sequence[SourceFile]) -> bool:
+    names = "\n".join(file.name for file in files)
+    return ANY_SPLIT_WORD.search(names.lower()) is not None
+
+
 def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
     """Return the files whose names count: data, and any text if the whole corpus is laid out in splits.
 
@@ -118,7 +123,7 @@ def _files_with_splits(files: Sequence[SourceFile]) -> Sequence[SourceFile]:
 
 def _is_flat_corpus_with_splits(files: Sequence[SourceFile]) -> bool:
     """Return whether one folder holds only a corpus and its held-out files, such as ``corpus.en`` and ``dev.en``."""
-    if any("/" in file.name for file in files) or not any(ANY_SPLIT_WORD.search(file.name.lower()) for file in files):
+    if any("/" in file.name for file in files) or not _has_split_word(files):
         return False
     parts = {file: _parts_of([file.name.lower()]) for file in files}
     held_out = _words_beside_one_corpus(parts)

@@ -41,17 +41,17 @@ class FileReader:
     """Thread-safe reader of files. ``content``, uint8 (bytes,), holds those in memory; others are mapped on use."""
 
     def __init__(self, content: np.ndarray) -> None:
-        self._content = content
+        self.content = content
         self._mapped = lru_cache(MAPPED_MAX)(_map)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return FileReader, (self._content,)  # another process maps files for itself
+        return FileReader, (self.content,)  # another process maps files for itself
 
     def read(self, file: TextFile, offset: int, count: int) -> np.ndarray:
         """Return tokens (count,) from ``offset`` on, relative to ``file.start``; refuse a file that has shrunk."""
         begin = file.start + offset
         if file.place >= 0:
-            return self._content[file.place + begin : file.place + begin + count]
+            return self.content[file.place + begin : file.place + begin + count]
         try:
             return np.frombuffer(self._mapped(file.location), file.dtype, count, _byte_of(file, begin))
         except OSError as error:
@@ -185,6 +185,9 @@ class TokenStream:
     @cached_property
     def _scans(self) -> np.ndarray:
         """Digest, largest id and, if marked, scored tokens: (file, 2 or 3). They are cached for large streams."""
+        if not (self.tokenized or self.is_marked) and (self.files.places >= 0).all():
+            return self._scan_bytes_in_memory()
+
         files = list(self.files)
         on_disk = [file for file in files if file.place < 0]
         if sum(file.size for file in on_disk) < CACHED_SCAN_MIN:
@@ -195,6 +198,16 @@ class TokenStream:
             scans = iter(cached_until_changed(locations, key, lambda: self._scan_with_progress(on_disk)))
         rows = [next(scans) if file.place < 0 else self._scan(file) for file in files]
         return np.array(rows, np.uint64).reshape(-1, 3 if self.is_marked else 2)
+
+    def _scan_bytes_in_memory(self) -> np.ndarray:
+        """Return `_scans` without an object for each file, since such files are small and may be very many."""
+        files = self.files
+        content = files.reader.content.data
+        begins = files.places + files.starts
+        spans = zip(begins.tolist(), (begins + files.sizes).tolist(), strict=True)
+        scans = np.zeros((len(files), 2), np.uint64)
+        scans[:, 0] = np.fromiter((xxhash.xxh3_64_intdigest(content[begin:end]) for begin, end in spans), np.uint64)
+        return scans
 
     def _scan_with_progress(self, files: Sequence[TextFile]) -> list[tuple[int, ...]]:
         from workbench.utils.progress import QUIET_S, reporting
