@@ -16,6 +16,8 @@ from tests.messages import assert_mentions
 from workbench.config import ConfigError, DataConfig, RunConfig
 from workbench.config.toml_text import from_toml, to_toml
 from workbench.datasets import Corpus, open_text
+from workbench.datasets.corpus import split_tails
+from workbench.datasets.sources import SourceFile, as_bytes
 from workbench.datasets.stdlib import LEFT_OUT
 from workbench.datasets.streams import MAPPED_MAX, FileSet, TextFile, TokenStream
 
@@ -70,6 +72,18 @@ def test_single_file_holds_out_its_tail(tmp_path: Path) -> None:
         (0, 900, "train"),
         (900, 100, "heldout"),
     ]
+
+
+def test_files_in_memory_have_the_digests_that_they_have_on_disk(tmp_path: Path) -> None:
+    sources = []
+    for index, content in enumerate([b"first file", b"the second file", b"a third"]):
+        path = tmp_path / f"{index}.txt"
+        path.write_bytes(content)
+        sources.append(SourceFile(path.name, str(path), len(content), content))
+    in_memory = Corpus(*split_tails(as_bytes(sources), holdout_every=3))
+    on_disk = Corpus(*split_tails(as_bytes([source._replace(content=b"") for source in sources]), holdout_every=3))
+    assert len(in_memory.manifest) == 6
+    assert in_memory.manifest == on_disk.manifest
 
 
 def test_manifest_names_every_file_with_its_digest(tmp_path: Path) -> None:

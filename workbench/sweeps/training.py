@@ -463,6 +463,17 @@ def _freeze_libraries() -> None:
     gc.freeze()
 
 
+_run_numbers = itertools.count()
+
+
+def _collect_last_run() -> None:
+    """Free the world of this process's last run, which is full of cycles: the pool has no room for two."""
+    gc.collect()
+    is_after_first_run = next(_run_numbers) == 1
+    if is_after_first_run and PLACED in os.environ:
+        gc.freeze()  # JAX's traces stay, and to search them would be a twenty-fifth of each short run
+
+
 def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
     """Prepare a worker process for a run; return its configuration, and the sources of its custom parts."""
     keep_compiled()
@@ -534,7 +545,7 @@ def _measured(program: Program) -> tuple[ModelSizes, int]:
 @call_scope()
 def train(order: RunSpec) -> SweepRunResult:
     """Train a run, store its inputs and its result in its folder, and return the result, also if it failed."""
-    gc.collect()  # the world of this worker's last run is full of cycles, and the pool has no room for two
+    _collect_last_run()
     folder = Path(order.folder)
     clear(folder)
     config, sources = _load(order)
