@@ -15,13 +15,14 @@ import sys
 import threading
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from typing import Any
 
 from workbench.host.cores import usable_cores
 from workbench.host.lifeline import exit_on_close, open_lifeline
 from workbench.utils.environ import remember_caller, worker_environment
+from workbench.utils.garbage import frozen_imports
 from workbench.utils.interpreter import python_command
 from workbench.utils.interrupts import first_interrupt, leave_interrupts_to_parent
 
@@ -99,9 +100,10 @@ def serve() -> None:
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # native code and child processes print too
     sys.stdout = sys.stderr
-    while True:
+    for number in itertools.count():
         try:
-            function, arguments = pickle.load(sys.stdin.buffer)
+            with frozen_imports() if number == 0 else nullcontext():  # a request imports its function's module
+                function, arguments = pickle.load(sys.stdin.buffer)
         except EOFError:
             return
         answer: tuple[Any, Exception | None]

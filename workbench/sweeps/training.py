@@ -80,6 +80,7 @@ from workbench.training.tensors.default_fragments import FragmentFitter
 from workbench.training.trainer import Program
 from workbench.utils.call_scope import call_scope
 from workbench.utils.files import write_private
+from workbench.utils.garbage import frozen_imports
 from workbench.utils.keys.variables import hide_variable_keys
 from workbench.utils.limits import RUNS_MAX, check_total, take_values
 from workbench.utils.ownership import vacate
@@ -458,9 +459,8 @@ def _write_progress(folder: Path, now: TrainingProgress) -> None:
 @functools.cache
 def _freeze_libraries() -> None:
     """Exempt the imported libraries from the collection before each run, which is a tenth of a short run otherwise."""
-    import workbench.virtual.train  # noqa: F401
-
-    gc.freeze()
+    with frozen_imports():
+        import workbench.virtual.train  # noqa: F401
 
 
 _run_numbers = itertools.count()

@@ -6,7 +6,6 @@ may have initialised one starts a fresh interpreter to fork from (`begin`).
 """
 
 import contextlib
-import gc
 import multiprocessing
 import os
 import signal
@@ -36,6 +35,7 @@ from workbench.supervisor.events import ManagedProcess
 from workbench.training.devices.environment import code_version
 from workbench.training.devices.process_setup import apply_variables
 from workbench.utils import work_marks
+from workbench.utils.garbage import frozen_imports
 
 
 class ProcessRole(NamedTuple):
@@ -83,12 +83,9 @@ IMPORT_LIMIT_S = 120.0
 
 def preload() -> None:
     """Import what the processes need, and freeze it: the garbage collector would dirty copy-on-write pages."""
-    gc.disable()  # until all is loaded: nothing of it is garbage
-    for module in PRELOADED:
-        import_module(module)
-    gc.enable()
-    gc.collect()
-    gc.freeze()
+    with frozen_imports():
+        for module in PRELOADED:
+            import_module(module)
 
 
 def preload_with_corpus(run: Path) -> None:
