@@ -11,6 +11,8 @@ It talks only to the merging process (`workbench.replay.parallel`), over a socke
 It ends when the socket is closed, or after it has sent `WorkerFailed`.
 """
 
+import atexit
+import gc
 import sys
 from collections.abc import Iterable
 from copy import copy
@@ -213,6 +215,7 @@ def find_widest_meshes(config: RunConfig, setups: Iterable[WorkerSetup]) -> dict
 
 def main(descriptor: int) -> int:
     """Serve the socket with this file descriptor until it is closed, and return the exit code."""
+    atexit.register(gc.freeze)  # the replay waits for this process, whose last collections would walk all of JAX
     connection = Connection(descriptor)
     try:
         worker = ReplayWorker(connection, connection.recv())
