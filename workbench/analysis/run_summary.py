@@ -18,6 +18,7 @@ from workbench.analysis.metrics.goodput import shares_within, time_shares, uptim
 from workbench.analysis.metrics.incidents import settings_changed
 from workbench.analysis.metrics.ledger import ledger_of, merged_share
 from workbench.analysis.metrics.left_out import left_out_share
+from workbench.analysis.metrics.merge_costs import find_first_openings
 from workbench.analysis.metrics.participation import participation_of
 from workbench.analysis.presence import presences
 from workbench.analysis.statistics import SummaryStatistics, spread
@@ -27,6 +28,7 @@ from workbench.analysis.tables import (
     TableSource,
     accuracies,
     has_kept_weights,
+    once,
     or_none,
     tables_of,
     variable,
@@ -239,18 +241,9 @@ def _compute_numbers(source: TableSource, tables: Tables) -> dict[str, Any]:
     right = accuracies(tables["evals"], tables)[order].tolist()
     first = losses[0] if losses and tables["evals"]["merges"].min() == 0 else None
     began, closed = tables.span_ns
-    part = participation_of(tables)
-    numbers = {
-        "merged_share": merged_share(tables),
-        "goodput": time_shares(tables).goodput,
-        "participation_of_possible": part.of_possible,
-        "uptime": uptime_of(tables),
-        "merge_availability": gaps(tables).merge_availability,
-        "attendance": part.share,
-        **average_contributions(tables),
-    }
+    numbers = _measure_shares_and_means(tables)
     figures = {
-        "rounds": len(np.unique(tables.events["round"][tables.events_of(Kind.ROUND_OPENED)])),
+        "rounds": len(find_first_openings(tables)),
         "merges": len(tables["merges"]["event"]),
         **ledger_of(tables).totals(),
         "epochs": epochs(source),
@@ -267,6 +260,21 @@ def _compute_numbers(source: TableSource, tables: Tables) -> dict[str, Any]:
     unsupported = source.wb.unsupported if isinstance(source, xr.DataTree) else {}
     unknown = {*unsupported, *(name for name in figures if "ledger" in unsupported and name.startswith("tokens_"))}
     return {name: None if name in unknown else value for name, value in figures.items()}
+
+
+@once
+def _measure_shares_and_means(tables: Tables) -> dict[str, float]:
+    """Return those numbers of `summary` that take passes over all steps or contributions; NaN where one is unknown."""
+    participation = participation_of(tables)
+    return {
+        "merged_share": merged_share(tables),
+        "goodput": time_shares(tables).goodput,
+        "participation_of_possible": participation.of_possible,
+        "uptime": uptime_of(tables),
+        "merge_availability": gaps(tables).merge_availability,
+        "attendance": participation.share,
+        **average_contributions(tables),
+    }
 
 
 def step_times(tables: Tables) -> list[SummaryStatistics]:

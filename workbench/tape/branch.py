@@ -31,7 +31,8 @@ from workbench.tape.store.ranges import count_rows_below
 from workbench.tape.store.tables import RecorderPlace, TapeTables
 from workbench.training.checkpoints.checkpoint_files import HISTORY
 
-COPY_BYTES = 8 << 20
+COPY_BYTES = 256 << 10
+"""Size of one read of the parent's journal. A block that stays in the processor's cache is copied much faster."""
 OF_MILESTONES = {
     "processes": (),
     "incarnations": ("start_event", "end_event"),

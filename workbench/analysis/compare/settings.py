@@ -119,17 +119,16 @@ def _read_live_changes(tape: xr.DataTree, has_work_policy: bool) -> Mapping[str,
     if has_work_policy:  # what it sets is a result, which differs between the seeds of one configuration
         rows = rows.isel(setting=rows["who"].values != POLICY_AUTHOR)
 
-    events = tape["events"].dataset
-    rollbacks = tables_of(tape).rollbacks
-    openings = np.flatnonzero(events["kind"].values == int(Kind.ROUND_OPENED))
+    tables = tables_of(tape)
+    rollbacks = tables.rollbacks
+    openings = tables.events_of(Kind.ROUND_OPENED)
     openings = openings[~is_undone(openings, rollbacks)]
-    opened_rounds = events["round"].values[openings]
 
     def find_next_round(event: int) -> int | None:
         index = np.searchsorted(openings, event)
         if index == len(openings):
             return None
-        return int(opened_rounds[index])
+        return int(tables.events["round"][openings[index]])
 
     changes: dict[str, list[tuple[Any, int | None]]] = {}
     columns = [rows[name].values.tolist() for name in ("key", "value", "event")]

@@ -6,7 +6,7 @@ import numpy as np
 import xarray as xr
 
 from workbench.algorithms.step_reports import count_report_bytes, has_step_reports
-from workbench.analysis.tables import Tables, TableSource, dataset, or_none, tables_of, total_before
+from workbench.analysis.tables import Tables, TableSource, dataset, once, or_none, tables_of, total_before
 from workbench.config import flatten
 from workbench.config.combinations import ALWAYS, FIXED, STAR, has_rows
 from workbench.config.emulation import emulated
@@ -48,10 +48,9 @@ def bytes_at_merges(tables: Tables) -> Array:
 
 def bytes_down_at_merges(tables: Tables) -> Array:
     """Return the bytes of `bytes_down` that were sent before each merge, (merge,)."""
-    merge_events = tables["merges"]["event"]
     if not has_syncer(tables):
-        return np.zeros(len(merge_events), np.int64)
-    return _update_bytes_before(tables, merge_events)
+        return np.zeros(len(tables["merges"]["event"]), np.int64)
+    return _sum_update_bytes(tables)[:-1]
 
 
 def has_syncer(tables: Tables) -> bool:
@@ -176,11 +175,13 @@ def bytes_down(tables: Tables) -> int:
 
 
 def _update_bytes(tables: Tables) -> int:
-    return int(_update_bytes_before(tables, np.array([tables.events.count]))[0])
+    return int(_sum_update_bytes(tables)[-1])
 
 
-def _update_bytes_before(tables: Tables, ends: Array) -> Array:
-    """Return the bytes of the updates that were sent before some events (end,), reading a slice at a time."""
+@once
+def _sum_update_bytes(tables: Tables) -> Array:
+    """Return the bytes of the updates that were sent before each merge, and in the whole run, (merge + 1,)."""
+    ends = np.r_[tables["merges"]["event"], tables.events.count]
     total = np.zeros(len(ends), np.int64)
     for events in tables.events.parts_of(Kind.UPDATE_SENT):
         is_whole = tables.events["base_version"][events] < 0

@@ -7,11 +7,12 @@ their position does: the number of rows of /merges up to them. The initial weigh
 import numpy as np
 
 from workbench.analysis.metrics.exchanges import bytes_at_merges, bytes_down_at_merges
-from workbench.analysis.tables import Tables, total_before
+from workbench.analysis.tables import Tables, once, total_before
 from workbench.protocol.records import Kind
 from workbench.utils.array_type import Array
 
 
+@once
 def count_costs_at_merges(tables: Tables) -> dict[str, Array]:
     """Return the tokens processed, rounds opened and bytes sent up to each row of /merges, each (merge,)."""
     bytes_sent = bytes_at_merges(tables)
@@ -30,11 +31,17 @@ def count_processed_tokens(tables: Tables) -> Array:
     return total_before(merge_events, events=steps["event"], values=steps["tokens"])
 
 
-def _count_opened_rounds(tables: Tables) -> Array:
-    """Return the number of rounds opened before each merge, (merge,). A round that was opened again counts once."""
+@once
+def find_first_openings(tables: Tables) -> Array:
+    """Return the event at which each round was first opened, in the order of their numbers, (round,)."""
     openings = tables.events_of(Kind.ROUND_OPENED)
     _rounds, first_rows = np.unique(tables.events["round"][openings], return_index=True)
-    first_openings = openings[first_rows]
+    return openings[first_rows]
+
+
+def _count_opened_rounds(tables: Tables) -> Array:
+    """Return the number of rounds opened before each merge, (merge,). A round that was opened again counts once."""
+    first_openings = find_first_openings(tables)
     merge_events = tables["merges"]["event"]
     return total_before(merge_events, events=first_openings, values=np.ones(len(first_openings), int))
 
