@@ -12,6 +12,7 @@ from tests.analysis.runs import CONFIG, FAULTS, simulated
 from tests.analysis.tapes import taped
 from tests.importers.dialects import EVENTS_MAP, events, write
 from tests.tape.slice_results import results
+from workbench.analysis.tables import tables_of
 from workbench.importers.api import import_logs
 from workbench.importers.field_map import map_of
 from workbench.protocol.records import SYNCER, Kind, Record
@@ -76,6 +77,17 @@ def test_a_column_is_indexed_like_an_array() -> None:
     for rows in (50, np.array([-51]), np.ones(50, bool)):
         with pytest.raises(IndexError):
             column[rows]
+
+
+def test_a_column_that_was_read_whole_has_no_second_copy_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_tiny_slices(monkeypatch, 7)
+    tables = tables_of(open_tape(ROOT / "data" / "demo-tape"))
+    column = tables.sliced["contributions"]["merge"]
+    stored_slice = column.part(1)
+    whole = tables["contributions"]["merge"]
+    assert np.shares_memory(column.part(1), whole)
+    np.testing.assert_array_equal(column.part(1), stored_slice)
+    np.testing.assert_array_equal(column[np.array([20, 3, -1])], whole[[20, 3, -1]])
 
 
 class MachineVersions:

@@ -31,7 +31,7 @@ from workbench.tape.slices.columns import SlicedColumn
 from workbench.tape.slices.details import SlicedDetails
 from workbench.tape.slices.events import SlicedEvents
 from workbench.tape.slices.merged_work import find_weightless_rows, has_entered_merge, read_included
-from workbench.tape.slices.tape import SlicedTape, sliced
+from workbench.tape.slices.tape import TABLES, SlicedTape, sliced
 from workbench.tape.store.tables import TapeTables as StoreTables
 from workbench.tape.store.to_records import LazyDetails
 from workbench.utils.array_type import Array
@@ -291,6 +291,7 @@ class _LazyColumns(Mapping[str, Array]):
     """Columns of one group, read on use, with ``reason`` as words and decoded details."""
 
     def __init__(self, tree: xr.DataTree, name: str) -> None:
+        self._table = name
         self._variables = tree[name].variables
         self._words = np.array([*tree.attrs["words"], ""], object)
         stored = tuple(column.name for column in SCHEMA[name].variables)
@@ -303,10 +304,15 @@ class _LazyColumns(Mapping[str, Array]):
         if name in self._added and name not in self._variables:  # an older netCDF export
             return np.full(self._variables["event"].size, self._added[name].fill, self._added[name].numpy)
         if name not in self._read:
-            values: Any = self._sliced.details if name == "detail" else self._variables[name].values
+            values: Any = self._sliced.details if name == "detail" else self._load(name)
             self._read[name] = self._words[values] if name == "reason" else values
         column: Array = self._read[name]
         return column
+
+    def _load(self, name: str) -> Array:
+        if self._table in TABLES:  # so that those who index it by slices share these values
+            return self._sliced[self._table][name].load()
+        return self._variables[name].values
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._names)

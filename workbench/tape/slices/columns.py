@@ -67,6 +67,14 @@ class SlicedColumn:
         values = self._stored(number)
         return values if self._words is None else self._words[values]
 
+    def load(self) -> Array:
+        """Return all stored values, with codes for texts. They stay in memory from now on, in place of any slices."""
+        values = np.asarray(self._source)
+        self._source = values
+        self._is_in_memory = True
+        self._stored.cache_clear()
+        return values
+
     def _read(self, number: int) -> Array:
         values = np.asarray(self._source[number * self._slice_rows : (number + 1) * self._slice_rows])
         if self._rare_rows is not None and not self._is_in_memory and number not in self._rare:
