@@ -181,16 +181,16 @@ def _update_bytes(tables: Tables) -> int:
 @once
 def _sum_update_bytes(tables: Tables) -> Array:
     """Return the bytes of the updates that were sent before each merge, and in the whole run, (merge + 1,)."""
-    ends = np.r_[tables["merges"]["event"], tables.events.count]
-    total = np.zeros(len(ends), np.int64)
+    merge_events = tables["merges"]["event"]
+    between_merges = np.zeros(len(merge_events) + 1, np.int64)
     for events in tables.events.parts_of(Kind.UPDATE_SENT):
         is_whole = tables.events["base_version"][events] < 0
         nbytes = np.where(is_whole, PARAM_BYTES * np.take(tables.sizes, tables.events["fragment"][events]), 0)
         if not is_whole.all():
             details = tables.details.read(events[~is_whole])
             nbytes[~is_whole] = [details.get(event, {}).get("bytes", 0) for event in events[~is_whole].tolist()]
-        total += total_before(ends, events, nbytes).astype(np.int64)
-    return total
+        np.add.at(between_merges, np.searchsorted(merge_events, events), nbytes)
+    return np.cumsum(between_merges)
 
 
 class DirectTraffic(TypedDict):
