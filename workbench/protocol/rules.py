@@ -12,7 +12,7 @@ from workbench.protocol.details import Detail
 from workbench.protocol.records import SYNCER, Kind, Record
 from workbench.utils.stored_versions import check_known
 
-NEWEST = 34
+NEWEST = 35
 """Revision of these machines."""
 FIRST = 0
 """Revision of runs without a recorded number."""
@@ -34,6 +34,7 @@ LASTING_CORRUPTIONS = 33
 TRUE_BYTES = 33
 RELEASED_ROWS = 33
 SHARDS = 34
+RETURNING_LEARNERS = 35
 
 
 def check_rules(revision: object, where: str) -> None:

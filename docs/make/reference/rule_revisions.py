@@ -17,7 +17,10 @@ def rule_revisions() -> Iterator[str]:
 [The protocol](../design/protocol.md) has one set of rules, which is revision {NEWEST}. A tape records the revision that
 made it. [Compatibility](compatibility.md#runs-of-earlier-rules) says what holds for a run of an earlier one.
 
-Unlike revision 33, which 0.28.0 has, it knows shards and several fragments in a step. It also differs in these rules:
+Unlike revision 34, which 0.29.0 has, it [waits for the learners](../design/protocol.md#after-an-outage) after any
+outage of the syncer, and not only after that of a shard. An early checkpoint no longer shifts `checkpoint_every`.
+
+Unlike revision 33, which 0.28.0 has, both know shards and several fragments in a step. They also differ in these rules:
 
 - A learner does not count as stalled in its first step of a new size, or while it works on a fragment.
 - A learner with a `lead` waits for the UPDATEs that a restarted syncer had not yet sent.

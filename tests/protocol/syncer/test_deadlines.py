@@ -36,20 +36,21 @@ def test_a_heartbeat_keeps_a_learner_for_the_limit() -> None:
     assert 2.0 <= (lost.time_ns - at) / SECOND <= 2.01
 
 
-def test_a_machine_woken_late_moves_all_its_times_by_the_gap() -> None:
+@pytest.mark.parametrize(("gap_s", "round_state"), [(1, "GRACE"), (5, "READY")], ids=["brief", "learners reconnect"])
+def test_a_machine_woken_late_moves_all_its_times_by_the_gap(gap_s: int, round_state: str) -> None:
     talk = begun(quorum=2, grace="fixed", grace_s=1.0, learners=3)
     talk.step(0, MS, g=2)
     talk.step(1, MS, g=2)
     round_ = talk.round(T)
     wake = talk.machine.wake_at
-    before = (round_.quorum_at, talk.member(0).last_heard, talk.member(2).metadata_at)
-    talk.now = wake + 5 * SECOND
+    before = (round_.first_ready_at, talk.member(0).last_heard, talk.member(2).metadata_at)
+    talk.now = wake + gap_s * SECOND
     talk.give(ev.Woken())
     (stopped,) = talk.of(Kind.SELF_STOPPED)
-    assert stopped.value == pytest.approx(5.0)
-    after = (round_.quorum_at, talk.member(0).last_heard, talk.member(2).metadata_at)
-    assert [b - a for a, b in zip(before, after, strict=True)] == [5 * SECOND] * 3
-    assert not losses(talk) and not talk.of(Kind.LEARNER_STALLED) and talk.state_of(T) == "GRACE"
+    assert stopped.value == pytest.approx(gap_s)
+    after = (round_.first_ready_at, talk.member(0).last_heard, talk.member(2).metadata_at)
+    assert [b - a for a, b in zip(before, after, strict=True)] == [gap_s * SECOND] * 3
+    assert not losses(talk) and not talk.of(Kind.LEARNER_STALLED) and talk.state_of(T) == round_state
 
 
 def test_every_time_that_the_syncer_holds_moves() -> None:

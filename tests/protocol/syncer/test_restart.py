@@ -120,7 +120,7 @@ def test_missing_updates_are_sent_when_learners_rejoin() -> None:
 
 
 def test_a_backlog_that_grew_meanwhile_is_limited() -> None:
-    before = begun(sync_interval=2, fragments=2)
+    before = begun(learners=1, sync_interval=2, fragments=2)
     before.puppets[0].g = 40
     talk = before.restarted()
     talk.puppets[0].count_step()

@@ -204,5 +204,6 @@ _CONDITIONS: dict[int, tuple[Callable[[SideRun], bool], ...]] = {
         _repeats_merges,
         has_pipelines,
     ),
+    rules.RETURNING_LEARNERS: (can_fail,),
 }
 """By revision, what a run must have one of to be changed by it. A revision that is not listed can change any run."""

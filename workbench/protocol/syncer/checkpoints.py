@@ -46,6 +46,8 @@ def is_due(core: SyncerCore) -> bool:
     if not state.began or state.ending:
         return False
     since = state.rounds_done - state.checkpoint_merges
+    if state.checkpoint_merges < fixed.checkpoint_every_merges:
+        since = state.rounds_done  # an early one, as runs with shards or a mirror get, must not shift all others
     by_merges = 0 < fixed.checkpoint_every_merges <= since
     by_time = 0 < fixed.checkpoint_every_ns <= core.now - state.checkpoint_at
     if fixed.late_checkpoints:

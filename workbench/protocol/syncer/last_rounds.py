@@ -17,6 +17,7 @@ from workbench.protocol.syncer import (
     late_contributions,
     loop_end,
     merging,
+    returning_learners,
     rounds,
 )
 from workbench.protocol.syncer.state import Closing, Member, Round, RoundState, SyncerCore, SyncerState
@@ -39,7 +40,7 @@ def begin(core: SyncerCore, reason: str) -> None:
 def await_last_steps(core: SyncerCore, closing: Closing) -> None:
     """Note when the last rounds may start: every learner has stopped, or has had its time to do so."""
     state = core.state
-    if closing.stopped_at != UNSET or not state.began:
+    if closing.stopped_at != UNSET or not state.began or returning_learners.is_waiting(state, core.now):
         return
 
     members = state.members.values()

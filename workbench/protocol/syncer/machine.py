@@ -156,7 +156,7 @@ class SyncerMachine:
             _record_rollback(core, cut, aborted)
             live_settings.fit_quorum(core)
         if reason != "new":
-            returning_learners.expect_all(state, now, is_resume=reason == "resume")
+            returning_learners.note_start(state, now, is_resume=reason == "resume")
             _recover_rounds(core, uncommitted)
             guards.check_quorum(core)
 
@@ -179,6 +179,7 @@ class SyncerMachine:
             gap = now - state.wake_at
             # Move all timers, and leave each learner at least LATE_WAKE_NS to be heard again.
             shift(state, gap, now - state.fixed.heartbeat_limit_ns + LATE_WAKE_NS)
+            returning_learners.note_suspension(state, now, gap)
             core.roster.forget()
             core.record(Kind.SELF_STOPPED, value=gap / SECOND)
 

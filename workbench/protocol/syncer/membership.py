@@ -109,8 +109,8 @@ def _admit(
     ``missing`` are the steps and tokens of its earlier incarnations that the journal lacks.
     """
     member.incarnation += 1
+    returning_learners.note_return(core.state, member, core.now)
     member.connected = True
-    returning_learners.note_return(core.state, member.learner)
     member.has_stopped = msgspec.UNSET
     member.reached = msgspec.UNSET
     member.direct_rows = msgspec.UNSET
@@ -277,6 +277,7 @@ def on_disconnect(core: SyncerCore, connection: int) -> None:
         if member.connection == connection:
             if member.connected:
                 lose(core, member, "socket")
+                returning_learners.note_closed_connection(core.state, member, core.now)
             member.connection = UNSET
 
 

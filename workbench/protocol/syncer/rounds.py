@@ -165,12 +165,15 @@ def _advance_from_open(core: SyncerCore, round_: Round) -> bool:
 
 def _advance_from_ready(core: SyncerCore, round_: Round) -> bool:
     """Begin the grace window once the round has its quorum; return whether the round has moved."""
-    if returning_learners.find_deadline(core.state, core.now) is not None or not _has_quorum(core, round_):
+    if returning_learners.is_waiting(core.state, core.now):
+        round_.has_awaited_returns = True
+    if not _has_quorum(core, round_):
         return False
 
     round_.state = RoundState.GRACE
     round_.quorum_at = core.now
-    core.state.sample_quorum(wait_ns=core.now - round_.first_ready_at)
+    if not round_.has_awaited_returns:  # the length of an outage would close the adaptive window for many rounds
+        core.state.sample_quorum(wait_ns=core.now - round_.first_ready_at)
     round_.window_ns = admission.grace_window_ns(core.state, core.roster)
 
     window_s = round_.window_ns / 1e9
@@ -232,7 +235,7 @@ def _advance_from_pulling(core: SyncerCore, round_: Round) -> bool:
         # With K contributions the others get less time. If the quorum is raised live, they get more again.
         round_.enough_at = core.now if has_enough else UNSET
         update_time_limit(core, round_)
-    if not has_enough:
+    if not has_enough and not returning_learners.is_waiting(state, core.now):
         _pull_further_learners(core, round_)
 
     if core.now < round_.pull_until and pull_deadlines.is_worth_waiting(core, round_):
@@ -311,9 +314,12 @@ def _has_quorum(core: SyncerCore, round_: Round) -> bool:
     - It is admitted but behind, and any K learners have reached the round's step.
 
     A learner that was pulled in its current incarnation does not count while its answer is outstanding, except in a
-    grace window in which groups of gossip are pulled.
+    grace window in which groups of gossip are pulled. No round has a quorum while `returning_learners` are awaited.
     """
     state = core.state
+    if returning_learners.is_waiting(state, core.now):
+        return False
+
     standings = _group_by_standing(core, round_)
     num_arrived = len(round_.contributions) + len(round_.guarded)
     num_missing = loop_end.required_quorum(state, round_) - num_arrived - len(standings[READY])

@@ -15,7 +15,6 @@ import msgspec
 from workbench.protocol.actions import CollectFragments, Fail, Restart
 from workbench.protocol.events import FragmentsCollected, ShardJoined, ShardLost
 from workbench.protocol.records import FOREVER, LOST_DISK, SYNCER, Kind, Record, label_of_shard
-from workbench.protocol.syncer import returning_learners
 from workbench.protocol.syncer.state import Shards, SyncerCore, SyncerState
 
 SILENCE_LIMITS = 3
@@ -72,10 +71,9 @@ def on_joined(core: SyncerCore, event: ShardJoined) -> None:
 
 
 def _await_learners(state: SyncerState, now_ns: int) -> None:
-    """Leave learners time to connect, which none could while a shard was missing. Else the first would merge alone."""
+    """Leave learners time to connect, which none could while a shard was missing. Else the first would begin alone."""
     fixed = state.fixed
     state.start_until = max(state.start_until, now_ns + min(fixed.start_limit_ns, fixed.heartbeat_limit_ns))
-    returning_learners.wait_until(state, now_ns + fixed.heartbeat_limit_ns)
 
 
 def on_lost(core: SyncerCore, event: ShardLost) -> None:

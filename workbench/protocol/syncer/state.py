@@ -166,6 +166,7 @@ class Round(msgspec.Struct):
     trigger_memory: bytes | msgspec.UnsetType = msgspec.UNSET  # packed state after the trigger's decision, if it is new
     logged: list[LogEntry] | msgspec.UnsetType = msgspec.UNSET  # by its parts, until it has a record for them
     groups: GossipGroups | msgspec.UnsetType = msgspec.UNSET
+    has_awaited_returns: bool | msgspec.UnsetType = msgspec.UNSET  # it has waited for learners after an outage
 
     @property
     def released(self) -> dict[int, int]:
@@ -488,7 +489,8 @@ class SyncerState(msgspec.Struct, rename=_STORED_NAMES):
     closing: Closing | msgspec.UnsetType = msgspec.UNSET  # once the budget is spent
     loading: dict[int, LoadingLearner] | msgspec.UnsetType = msgspec.UNSET  # by learner, until rounds begin
     dealt: dict[int, Ranges] | msgspec.UnsetType = msgspec.UNSET  # by learner, the unread sequences of the epochs
-    returning: dict[int, int] | msgspec.UnsetType = msgspec.UNSET  # by learner, until when a new syncer awaits it
+    returning: dict[int, int] | msgspec.UnsetType = msgspec.UNSET  # by learner, until when it is awaited
+    reconnecting_until: int | msgspec.UnsetType = msgspec.UNSET  # end of that wait after the last long suspension
     shards: Shards | msgspec.UnsetType = msgspec.UNSET  # unset if the syncer merges by itself
 
     @property
@@ -632,6 +634,8 @@ def shift(state: SyncerState, gap: int, heard_least: int = NEVER) -> None:
             move(signs, "first_sign_at", "last_sign_at")
     if state.returning is not msgspec.UNSET:
         state.returning = {learner: moved(at) for learner, at in state.returning.items()}
+    if state.reconnecting_until is not msgspec.UNSET:
+        move(state, "reconnecting_until")
     if state.checkpoint is not None:
         move(state.checkpoint, "started_at")
         for part in state.checkpoint.parts.values():

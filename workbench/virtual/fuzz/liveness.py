@@ -76,8 +76,8 @@ def _is_ready_to_merge(world: World) -> bool:
     """Return whether the syncer runs, and a quorum of learners is within a step of its oldest round.
 
     A learner counts if its work on that round's fragment may be merged, and its process really runs. The result is
-    False while no round is open, and once the run is ending or its budget is spent. It is also False while a
-    syncer that has its shards again gives the learners time to connect.
+    False while no round is open, and once the run is ending or its budget is spent. It is also False while the
+    learners get time to connect after an outage.
     """
     syncer = world.syncer
     if not syncer.alive or syncer.stops or not syncer.started:
@@ -85,7 +85,7 @@ def _is_ready_to_merge(world: World) -> bool:
     state = syncer.machine.state
     if state.ending or state.closing or not state.rounds:
         return False
-    if state.shards and returning_learners.find_deadline(state, world.now) is not None:
+    if returning_learners.is_waiting(state, world.now):
         return False
 
     oldest = state.rounds[min(state.rounds)]  # of fragment ``p``, with the number ``t``
