@@ -44,6 +44,15 @@ def test_a_click_during_a_redraw_of_the_form_submits_it(form_page: Any) -> None:
     assert form_page.evaluate("sent") == [{"values": {"to": ""}, "changed": [], "go": True}]
 
 
+def test_a_field_whose_choice_is_no_longer_offered_takes_the_new_value(form_page: Any) -> None:
+    form_page.evaluate("set('values', { of: 'L0' }); set('fields', [{ key: 'of', choices: ['L0', 'L1'] }])")
+    field = form_page.get_by_label("of", exact=True)
+    form_page.evaluate("set('fields', [{ key: 'of', choices: ['syncer'] }]); set('values', { of: 'syncer' })")
+    assert field.input_value() == "syncer"
+    form_page.evaluate("set('fields', [{ key: 'of', choices: ['L0', 'L1'] }]); set('values', { of: 'L1' })")
+    assert field.input_value() == "L1"
+
+
 def test_typed_text_outlives_late_values_and_a_reload_until_the_form_is_reset(form_page: Any) -> None:
     field = form_page.get_by_role("textbox", name="to", exact=True)
     field.fill("many")

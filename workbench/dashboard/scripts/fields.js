@@ -127,6 +127,7 @@ export function render({ model, el }) {
       if (field.folded) groupOf(field.group || "").append(box);
       else main.insertBefore(box, go.parentNode ? go : null);
       made.set(field.key, { box, input, note, field });
+      if (field.choices && !field.choices.includes(kept[field.key])) delete kept[field.key];  // no longer offered
       input.value = kept[field.key] ?? draft.typed[field.key] ?? model.values[field.key] ?? "";
       if (field.choices && input.selectedIndex < 0) input.value = model.values[field.key] ?? field.choices[0];
       if (!(field.key in kept)) {
