@@ -9,9 +9,10 @@ from docs.make.findings.async_toy import study as async_toy
 from docs.make.findings.design import STUDIES
 from docs.make.findings.many_learners import study as many_learners
 from docs.make.findings.page import publish, write_page
-from docs.make.findings.results import RESULTS, Results
+from docs.make.findings.results import Results
 from docs.make.findings.scaling import study as scaling
 from docs.make.findings.sides import Side
+from docs.make.findings.store import RESULTS
 from docs.make.findings.training import retrain, train, train_again
 
 COMPARED = ("val_loss", "tokens", "merges")

@@ -31,12 +31,13 @@ from docs.make.findings.estimates import TUNING_MARK, percent, table, tuned_valu
 from docs.make.findings.many_learners import study as many_learners
 from docs.make.findings.many_learners.section import compare_optimizers
 from docs.make.findings.maps import rules_of_thumb
-from docs.make.findings.results import RESULTS, Results
+from docs.make.findings.results import Results
 from docs.make.findings.scaling import bytes_section
 from docs.make.findings.scaling import study as scaling
 from docs.make.findings.scaling.section import MAIN_AXES, describe_scaling
 from docs.make.findings.section import Picture, Section
 from docs.make.findings.sides import OUTAGE_SEEDS, PARAMS, PARITY, SEEDS, TUNING_SEED
+from docs.make.findings.store import RESULTS
 
 DOCS = Path(__file__).parents[2]
 CURVES = DOCS.parent / "data" / "method-curves.csv"

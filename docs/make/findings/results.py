@@ -11,8 +11,8 @@ import xxhash
 
 import workbench as wb
 from docs.make.findings.sides import HOLD_BACK, INNER, STUDY, Hyperparameters, Side
+from docs.make.findings.store import RESULTS, list_study_inputs, storing
 
-RESULTS = Path(__file__).parents[2] / "results" / "findings.json"
 Result = dict[str, Any]
 
 
@@ -32,7 +32,7 @@ class Results:
     def __init__(self, path: Path = RESULTS, on: str = "") -> None:
         self.path = path
         self.on = on
-        self._shared = wb.study_inputs(STUDY, on=on, published=path == RESULTS)
+        self._shared = list_study_inputs(STUDY, path, on)
         published = json.loads(RESULTS.read_text(encoding="utf-8"))
         self.common: dict[str, Any] = published["common"]
         self.kills: dict[str, list[dict[str, Any]]] = published["kills"]
@@ -77,10 +77,8 @@ class Results:
         sides = ",\n".join(_side_text(name, **stored) for name, stored in sorted(self.sides.items()))
         kills = ",\n".join(f" {json.dumps(seed)}: {json.dumps(tables)}" for seed, tables in self.kills.items())
         head = f'"common": {json.dumps(self.common)}, "kills": {{\n{kills}\n}}'
-        self.path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self.path.with_suffix(".draft")
-        draft.write_text(f'{{{head}, "sides": {{\n{sides}\n}}}}\n', "utf-8")
-        draft.replace(self.path)
+        with storing(self.path) as draft:
+            draft.write_text(f'{{{head}, "sides": {{\n{sides}\n}}}}\n', "utf-8")
 
     def best(self, side: Side) -> Hyperparameters | None:
         """Return the hyperparameters with which a side was compared; None if it is not trained."""

@@ -11,8 +11,8 @@ import xxhash
 
 import workbench as wb
 from docs.make.findings.async_toy import engine_runs, plain_loop, problem
-from docs.make.findings.results import RESULTS
 from docs.make.findings.sides import STUDY
+from docs.make.findings.store import RESULTS, list_study_inputs, locate_beside, storing
 
 NAME = "async-toy"
 SEEDS = tuple(range(1001, 1011))
@@ -37,9 +37,9 @@ class Curves:
     """
 
     def __init__(self, results_path: Path = RESULTS) -> None:
-        self.path = results_path.with_stem(f"{results_path.stem}-{NAME}")
+        self.path = locate_beside(results_path, f"{NAME}.json")
         definition = [LOOP_OPTIONS, *map(inspect.getsource, (problem, plain_loop, engine_runs))]
-        self.inputs = wb.study_inputs(STUDY, published=results_path == RESULTS)
+        self.inputs = list_study_inputs(STUDY, results_path)
         self.inputs["experiment"] = xxhash.xxh3_64_hexdigest(json.dumps(definition).encode())
         self.runs: dict[str, problem.Curve] = {}
         if self.path.exists():
@@ -60,10 +60,8 @@ class Curves:
         """Store one run at once, so that an interruption loses no finished run."""
         self.runs[_name_run(arm, seed)] = {name: np.round(values, 5).tolist() for name, values in curve.items()}
         lines = ",\n".join(f" {json.dumps(name)}: {json.dumps(run)}" for name, run in sorted(self.runs.items()))
-        self.path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self.path.with_suffix(".draft")
-        draft.write_text(f'{{"inputs": {json.dumps(self.inputs)}, "runs": {{\n{lines}\n}}}}\n', "utf-8")
-        draft.replace(self.path)
+        with storing(self.path) as draft:
+            draft.write_text(f'{{"inputs": {json.dumps(self.inputs)}, "runs": {{\n{lines}\n}}}}\n', "utf-8")
 
 
 def _name_run(arm: str, seed: int) -> str:

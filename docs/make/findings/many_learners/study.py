@@ -27,7 +27,7 @@ from docs.make.findings.many_learners.design import (
     list_arms,
 )
 from docs.make.findings.many_learners.walk import Walk
-from docs.make.findings.results import RESULTS
+from docs.make.findings.store import RESULTS, list_study_inputs, locate_beside, storing
 from docs.make.findings.training import run_sweep
 
 NAME = "many-learners"
@@ -70,8 +70,8 @@ class ManyLearnersResults:
     """
 
     def __init__(self, results_path: Path = RESULTS, on: str = "") -> None:
-        self.path = results_path.with_name(f"{results_path.stem}-{NAME}.json")
-        self._inputs = wb.study_inputs(STUDY, on=on, published=results_path == RESULTS) | {"design": _encode_design()}
+        self.path = locate_beside(results_path, f"{NAME}.json")
+        self._inputs = list_study_inputs(STUDY, results_path, on) | {"design": _encode_design()}
         self._points: dict[int, dict[str, TunedArm]] = {}
         if self.path.exists():
             stored = msgspec.json.decode(self.path.read_bytes(), type=_StoredStudy)
@@ -91,10 +91,8 @@ class ManyLearnersResults:
     def keep(self, learners: int, arms: dict[str, TunedArm]) -> None:
         self._points[learners] = arms
         encoded = msgspec.json.encode(_StoredStudy(inputs=self._inputs, points=self._points))
-        self.path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self.path.with_suffix(".draft")
-        draft.write_bytes(msgspec.json.format(encoded, indent=1) + b"\n")
-        draft.replace(self.path)
+        with storing(self.path) as draft:
+            draft.write_bytes(msgspec.json.format(encoded, indent=1) + b"\n")
 
 
 def _encode_design() -> str:

@@ -6,8 +6,8 @@ from pathlib import Path
 import xarray as xr
 
 import workbench as wb
-from docs.make.findings.results import RESULTS
 from docs.make.findings.scaling.design import SEEDS, STUDY, SWEEPS
+from docs.make.findings.store import RESULTS, list_study_inputs, locate_beside, storing
 from docs.make.findings.training import run_sweep
 
 NAME = "scaling"
@@ -36,7 +36,7 @@ class ScalingResults:
 
     def __init__(self, results_path: Path = RESULTS, on: str = "") -> None:
         self._results_path = results_path
-        self._shared_inputs = wb.study_inputs(STUDY, on=on, published=results_path == RESULTS)
+        self._shared_inputs = list_study_inputs(STUDY, results_path, on)
 
     @property
     def missing(self) -> list[str]:
@@ -46,7 +46,7 @@ class ScalingResults:
     def locate(self, axis: str) -> Path:
         if self._results_path == RESULTS and axis in QUESTIONS:
             return SHIPPED / f"{axis}.nc"
-        return self._results_path.with_name(f"{self._results_path.stem}-{axis}.nc")
+        return locate_beside(self._results_path, f"{axis}.nc")
 
     def read(self, axis: str) -> xr.Dataset:
         """Return the runs (arm, point, seed) of one sweep, with its tuning trials."""
@@ -62,11 +62,8 @@ class ScalingResults:
         if axis in QUESTIONS:
             runs.attrs["question"] = QUESTIONS[axis]
 
-        path = self.locate(axis)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        draft = path.with_suffix(".draft")
-        runs.to_netcdf(draft, engine="h5netcdf", encoding={"run_record": {"dtype": "S1", "zlib": True}})
-        draft.replace(path)
+        with storing(self.locate(axis)) as draft:
+            runs.to_netcdf(draft, engine="h5netcdf", encoding={"run_record": {"dtype": "S1", "zlib": True}})
 
     def _list_inputs(self, axis: str) -> dict[str, str]:
         return {**self._shared_inputs, "design": json.dumps([SWEEPS[axis], SEEDS])}
