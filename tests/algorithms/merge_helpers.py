@@ -11,8 +11,8 @@ from workbench.algorithms.fragment_slots import RuleMemory
 from workbench.algorithms.fragments import TensorSpec, fragment_model
 from workbench.algorithms.interfaces import AggregatorInputs, GeometrySums
 from workbench.algorithms.jit import addresses, flush_to_zero
-from workbench.algorithms.merging import MergeRow, normalize_weights
-from workbench.algorithms.syncer_arithmetic import MergeInfo, MergeSettings, SyncerArithmetic
+from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings, normalize_weights
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config.registry import PartSpec, function_of
 
 PLAIN = MergeSettings("mean", "sgd", 1.0, 0.0)

@@ -14,8 +14,8 @@ from tests.algorithms.merge_helpers import advance, syncer, vectors
 from workbench.algorithms import custom_parts, time_limit
 from workbench.algorithms.custom_parts import RuleFailed, apply_outer, apply_rule, merge_rule, weight_rule
 from workbench.algorithms.fragment_slots import RuleMemory
+from workbench.algorithms.merging import MergeSettings
 from workbench.algorithms.packed_states import join_states, pack, split_states, unpack
-from workbench.algorithms.syncer_arithmetic import MergeSettings
 from workbench.config import ConfigError, RunConfig
 from workbench.config.registry import custom_part, read_part
 

@@ -8,9 +8,10 @@ from optax.contrib import schedule_free_eval_params, schedule_free_sgd
 from workbench.algorithms.custom_parts import RuleFailed, outer_step
 from workbench.algorithms.eval_memory import prepend_eval_params, split_eval_params
 from workbench.algorithms.fragment_slots import RuleMemory, allocate_slots, read_eval_params
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.registry import read_part
 

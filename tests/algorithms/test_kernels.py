@@ -11,7 +11,8 @@ from workbench.algorithms.aggregators import AGGREGATORS
 from workbench.algorithms.codecs import CODECS
 from workbench.algorithms.folds import FOLDS
 from workbench.algorithms.jit import addresses, aligned, flush_to_zero, kernel
-from workbench.algorithms.syncer_arithmetic import MergeSettings, warm_up
+from workbench.algorithms.merging import MergeSettings
+from workbench.algorithms.warm_up import warm_up
 
 
 def test_kernels_are_compiled_anew_where_no_cache_can_be_written(monkeypatch: pytest.MonkeyPatch) -> None:

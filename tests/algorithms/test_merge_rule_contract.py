@@ -5,8 +5,7 @@ import pytest
 
 from tests.algorithms.merge_helpers import advance, random_differences, syncer
 from workbench.algorithms.custom_parts import apply_rule, merge_rule
-from workbench.algorithms.merging import RuleCall, call_merge_rule
-from workbench.algorithms.syncer_arithmetic import MergeSettings
+from workbench.algorithms.merging import MergeSettings, RuleCall, call_merge_rule
 from workbench.config.keys import CHOICES
 from workbench.config.registry import PartSpec, function_of, members
 

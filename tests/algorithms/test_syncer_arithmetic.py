@@ -13,7 +13,8 @@ from workbench.algorithms.codecs import encode
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import slots_needed
 from workbench.algorithms.fragments import TensorSpec, fragment_model
-from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
+from workbench.algorithms.merging import MergeSettings
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 
 
 @pytest.mark.parametrize("rule", sorted(oracle.AGGREGATORS))

@@ -28,9 +28,11 @@ import numpy as np
 from tests.benchmarks.rows import Row, print_rows
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import map_slots
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merge_orders import PayloadCheck
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic, warm_up
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
+from workbench.algorithms.warm_up import warm_up
 from workbench.engine.runtime_folder import RuntimeFolder
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
 from workbench.engine.transport.blocks import BlockDescriptor, BlockReader, BlockWriter

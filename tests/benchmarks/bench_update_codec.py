@@ -17,9 +17,10 @@ import numpy as np
 
 from tests.benchmarks.rows import Row, print_rows
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.update_coding import apply_differences
 from workbench.config import RunConfig
 from workbench.host.worker_pool import WorkerPool

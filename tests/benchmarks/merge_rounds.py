@@ -19,9 +19,10 @@ import numpy as np
 from workbench.algorithms import codecs
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import map_slots
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merging import MergeRow, MergeSettings
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 
 LEARNERS = 4
 MATRICES = 16

@@ -8,7 +8,7 @@ import pytest
 
 from tests.algorithms.merge_helpers import rows_of, syncer
 from tests.virtual.worlds import MS, SECOND, config_of, contributors, finished, of_kind, world_of
-from workbench.algorithms.syncer_arithmetic import MergeSettings
+from workbench.algorithms.merging import MergeSettings
 from workbench.config import ConfigError
 from workbench.faults.kinds import Fault
 from workbench.protocol.actions import Merge, StartStep

@@ -33,7 +33,7 @@ class DecodedContribution(NamedTuple):
 class PayloadCheck(NamedTuple):
     """Result of decoding and checking a contribution's payload."""
 
-    finite: bool  # false if it decodes to NaN or infinity, or if ``norm`` reaches `syncer_arithmetic.LARGEST`
+    finite: bool  # false if it decodes to NaN or infinity, or if ``norm`` reaches `sound_values.LARGEST`
     fits: bool  # false if its digest or size is wrong, or if the codec fails
     norm: float  # as in `ContributionCheck`; 0 if it was not decoded
     arrived: DecodedContribution | None  # None if it is unfit, or its base is gone

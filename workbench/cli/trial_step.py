@@ -77,7 +77,7 @@ def main() -> None:
     import orbax.checkpoint  # noqa: F401  # for exports, and checkpoints of format 1
 
     import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
-    from workbench.algorithms.syncer_arithmetic import warm_up
+    from workbench.algorithms.warm_up import warm_up
     from workbench.engine.processes.launchers import preload
     from workbench.training.devices.process_setup import REPLAY, prepare_process
     from workbench.training.inner_step.step import get_train_step

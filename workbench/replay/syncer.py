@@ -23,9 +23,9 @@ from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import get_entries, without_entries
 from workbench.algorithms.merge_orders import DecodedContribution
-from workbench.algorithms.merging import MergeInfo, MergeRow
+from workbench.algorithms.merging import MergeInfo, MergeRow, MergeSettings
 from workbench.algorithms.rule_weights import RULE_WEIGHTS
-from workbench.algorithms.syncer_arithmetic import MergeSettings, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.models.numerics import numerics_of

@@ -18,7 +18,8 @@ from workbench.algorithms.merge_geometry import cosines
 from workbench.algorithms.merging import MergeJob, MergeRow, MergeSettings, RuleCall, call_merge_rule, read_only
 from workbench.algorithms.outer_schedule import scheduled_rate
 from workbench.algorithms.rng import sub_seed
-from workbench.algorithms.syncer_arithmetic import SyncerArithmetic, is_sound
+from workbench.algorithms.sound_values import is_sound
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.algorithms.topology import TopologyContext, plan_exchange
 from workbench.algorithms.trigger import DriftContext, decision_of, reads_drift, summary_of
 from workbench.config.custom_code.loading import discard_instances

@@ -25,7 +25,7 @@ from workbench.algorithms.logged.traced import split_outputs
 from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.row_blocks import cut_blocks, join_blocks, whole_name
 from workbench.algorithms.sequence_ranges import Ranges, count_sequences
-from workbench.algorithms.syncer_arithmetic import is_sound
+from workbench.algorithms.sound_values import is_sound
 from workbench.config import InnerConfig
 from workbench.datasets.sampling import data_seed
 from workbench.models.answers import TOKENS

@@ -17,7 +17,8 @@ import numpy as np
 
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.errors import ConfigError
 from workbench.protocol.syncer.checkpoints import last_sound, next_to_complete
 from workbench.protocol.syncer.state import SyncerState

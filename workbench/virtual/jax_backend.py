@@ -14,13 +14,14 @@ from workbench.algorithms.corruption import Corruption
 from workbench.algorithms.custom_parts import RuleFailed
 from workbench.algorithms.digest import digest_of_weights
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import FragmentLayout
 from workbench.algorithms.gathered_updates import build_update_payload
 from workbench.algorithms.jit import aligned
 from workbench.algorithms.merge_orders import DecodedContribution
 from workbench.algorithms.pages import trim_heap
 from workbench.algorithms.recent_differences import RecentDifferences
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.config.custom_code.loading import discard_instances

@@ -16,9 +16,10 @@ from tests.algorithms.merge_helpers import syncer
 from tests.engine.real_runs import until
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragment_slots import map_slots
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation, TensorSpec
 from workbench.algorithms.merge_orders import PayloadCheck
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.engine.syncer.mergers import MergeProcesses, Merger, MergeThread
 from workbench.engine.transport.blocks import BlockDescriptor, BlockWriter
 from workbench.protocol.actions import Merge

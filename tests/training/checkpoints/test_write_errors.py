@@ -14,7 +14,7 @@ import pytest
 import safetensors.numpy
 
 from tests.training.lossy_disk import REPORTS, LossyDisk
-from workbench.algorithms.syncer_arithmetic import OuterState
+from workbench.algorithms.fragment_versions import OuterState
 from workbench.engine.processes import checkpoint_writer
 from workbench.engine.transport import incoming_states
 from workbench.engine.transport.frames import Chunk, Chunked

@@ -123,7 +123,7 @@ def _read_corpus(run: Path, sender: Connection, parent: int) -> None:
 
 def load_programs(config: RunConfig, run: Path | None = None) -> None:
     """Load the kernels of all processes, or compile them, and trace the learners' step."""
-    from workbench.algorithms.syncer_arithmetic import warm_up
+    from workbench.algorithms.warm_up import warm_up
     from workbench.training.optim.optimizers import INNER_OPTIMIZERS
     from workbench.training.program import TrainingProgram
 

@@ -6,8 +6,9 @@ import numpy as np
 
 from workbench.algorithms.eval_memory import split_eval_params
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots
+from workbench.algorithms.fragment_versions import OUTER_VECTORS, OuterState
 from workbench.algorithms.fragments import from_manifest
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, OuterState, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.engine.transport.shard_messages import FragmentCopy, ShardSetup
 from workbench.errors import ConfigError
 from workbench.host.cores import total_memory

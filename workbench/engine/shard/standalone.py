@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.algorithms.syncer_arithmetic import warm_up
+from workbench.algorithms.warm_up import warm_up
 from workbench.engine.processes import child
 from workbench.engine.remote.auth import ServerKeys, check_listening, shard_keys
 from workbench.engine.remote.failover_client import MirrorFollower

@@ -29,9 +29,10 @@ from typing import Any
 import msgspec
 
 from workbench.algorithms.fragment_slots import RuleMemory, map_slots, slots_needed
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.merge_orders import DecodedContribution, PayloadCheck
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS, SyncerArithmetic
+from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
 from workbench.config import RunConfig, registry
 from workbench.config.combinations import has_rows
 from workbench.config.healthy_change import bound_healthy_change

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from workbench.algorithms.fragment_slots import KEPT, VERSION, map_slots, read_slots
-from workbench.algorithms.syncer_arithmetic import OUTER_VECTORS
+from workbench.algorithms.fragment_versions import OUTER_VECTORS
 from workbench.config import RunConfig
 from workbench.config.combinations import has_rows
 from workbench.config.sizes import slots_needed

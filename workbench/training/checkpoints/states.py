@@ -11,9 +11,9 @@ import xxhash
 from workbench.algorithms.digest import combine, digest
 from workbench.algorithms.flat_tensors import flatten
 from workbench.algorithms.fragment_slots import outer_digest
+from workbench.algorithms.fragment_versions import OuterState
 from workbench.algorithms.fragments import Fragmentation
 from workbench.algorithms.outer import count_state_vectors
-from workbench.algorithms.syncer_arithmetic import OuterState
 from workbench.training.checkpoints.disk_arrays import as_bytes, join_on_disk
 from workbench.training.checkpoints.state_layout import LENGTH_BYTES, StateHeader, header_end, layout_of, views_of
 

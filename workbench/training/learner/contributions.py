@@ -8,7 +8,7 @@ from workbench.algorithms.codecs import CODECS, EncodedContribution, encode_cont
 from workbench.algorithms.corruption import Corruption, corrupt_payload, corrupt_values
 from workbench.algorithms.digest import digest
 from workbench.algorithms.logged.collector import LogCollector
-from workbench.algorithms.syncer_arithmetic import is_sound
+from workbench.algorithms.sound_values import is_sound
 from workbench.config import RunConfig
 from workbench.config.requirements import ALL_GATHER, WHOLE
 from workbench.training.checkpoints.states import TAKEN

@@ -5,7 +5,7 @@ from typing import Any
 import numpy as np
 
 from workbench.algorithms.custom_parts import RuleFailed
-from workbench.algorithms.syncer_arithmetic import is_sound
+from workbench.algorithms.sound_values import is_sound
 from workbench.algorithms.trigger import (
     HAS_VARIABLES,
     SUMMARY,

@@ -11,7 +11,7 @@ import jax
 import numpy as np
 import optax
 
-from workbench.algorithms.syncer_arithmetic import is_sound, list_unsound_values
+from workbench.algorithms.sound_values import is_sound, list_unsound_values
 from workbench.training.optim.run_schedules import is_of_optax
 
 type KeyPath = tuple[Any, ...]

@@ -4,7 +4,7 @@ from collections.abc import Container, Iterable, Mapping
 
 import numpy as np
 
-from workbench.algorithms.syncer_arithmetic import is_sound
+from workbench.algorithms.sound_values import is_sound
 from workbench.training.checkpoints.states import OF_FOLD, OF_TRIGGER, StateArrays, StateReferences
 from workbench.training.learner.bases import FragmentBases
 from workbench.training.learner.contributions import ContributionEncoder

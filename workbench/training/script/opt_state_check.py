@@ -10,7 +10,7 @@ from itertools import islice
 
 import numpy as np
 
-from workbench.algorithms.syncer_arithmetic import is_sound, list_unsound_values
+from workbench.algorithms.sound_values import is_sound, list_unsound_values
 
 
 def describe_unsound_values(leaves: Iterable[np.ndarray]) -> Iterator[str]:
