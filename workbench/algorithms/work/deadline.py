@@ -6,7 +6,8 @@ from workbench.algorithms.assignments import Assignment, WorkContext, steady
 def deadline(ctx: WorkContext, *, factor: float = 1.2, seconds: float = 0.0) -> list[Assignment]:
     """End every step after ``factor`` times the median learner's step time, or after ``seconds`` if that is set.
 
-    SALF, arXiv 2403.18375, with ``merge = layerwise``.
+    SALF, arXiv 2403.18375, with ``merge = layerwise``. The forward pass takes a third of a step, so with a ``factor``
+    below that only learners faster than the median can reach a layer.
     """
     if factor <= 0:
         raise ValueError(f"factor = {factor}; allowed: above 0")
