@@ -1,4 +1,4 @@
-"""What the files of all studies share: their place, the inputs that outdate them, and how they are written."""
+"""The place of each study's file, the inputs that outdate it, and its writing."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
