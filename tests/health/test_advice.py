@@ -203,7 +203,13 @@ def test_healthy_runs_and_passing_faults_get_no_advice(values, faults):
     ("values", "faults", "causes"),
     [
         (
-            {"virtual.packet_loss": 0.3, "heartbeat_s": 0.5, "heartbeat_limit_s": 2, "pull_limit_min_s": 0.25},
+            {
+                "virtual.packet_loss": 0.3,
+                "heartbeat_s": 0.5,
+                "heartbeat_limit_s": 2,
+                "pull_limit_min_s": 0.25,
+                "seed": 2,  # with some others, so many PULLs in a row are lost that a learner is also unreachable
+            },
             [],
             {"interrupted"},
         ),
