@@ -48,6 +48,7 @@ ASKED_FOR = (
     "corpus",
     "direct",
     "equivalents",
+    "features",
     "goodput",
     "horizon",
     "life",
