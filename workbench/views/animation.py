@@ -1,4 +1,4 @@
-"""Lanes and the learner grid as files, through matplotlib: SVG, and a GIF of the grid over time."""
+"""Lanes and the learner grid as files: SVG, and a GIF of the grid over time."""
 
 import tomllib
 from collections.abc import Iterable, Iterator, Sequence
