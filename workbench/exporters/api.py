@@ -10,7 +10,7 @@ import json
 import math
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -31,6 +31,7 @@ from workbench.tape.checkpoints.weights import write_safetensors
 from workbench.tape.errors import FULL, is_full, no_room
 from workbench.tape.schema import DETAILS, GROUPS, INPUTS, GroupSpec, VariableSpec
 from workbench.trackers.tensorboard import ScalarWriter, start_time_s
+from workbench.utils.array_type import Array
 from workbench.utils.files import name_draft, typed
 from workbench.utils.ownership import FILE, TREE, FileLayout, foreign_files, name_files, remove_own
 from workbench.utils.paths import local_path
@@ -38,6 +39,7 @@ from workbench.utils.run_layout import run_that_wrote
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """First letters of a text that a spreadsheet may execute."""
+_DETAIL_ENCODER = json.JSONEncoder(sort_keys=True, default=str)
 type CellConverter = Callable[[Any], Any]
 
 
@@ -60,7 +62,7 @@ def guarded(text: str) -> str:
     return f"'{text}" if text.startswith(FORMULA) else text
 
 
-def _rows(tape: xr.DataTree, group: GroupSpec) -> Iterator[list[Any]]:
+def _rows(tape: xr.DataTree, group: GroupSpec) -> Iterator[Sequence[str]]:
     """Return head and rows of a table."""
     table = tape[group.where].dataset
     variables = [v for v in group.variables if v.name in table]
@@ -70,9 +72,21 @@ def _rows(tape: xr.DataTree, group: GroupSpec) -> Iterator[list[Any]]:
     yield [name for v in variables for name in _heads(tape, v, table)]
     cells = [cell_of(v, list(tape.attrs["words"])) for v in variables]
     for columns in blocks(table, group.dim, [v.name for v in variables]):
-        wide = [column if column.ndim == 2 else column[:, None] for column in columns]
-        for row in zip(*(column.tolist() for column in wide), strict=True):
-            yield [cell(value) for cell, values in zip(cells, row, strict=True) for value in values]
+        texts: list[list[str]] = []
+        for cell, column in zip(cells, columns, strict=True):
+            wide = column if column.ndim == 2 else column[:, None]
+            texts += [_format_column(values, cell) for values in wide.T]
+        yield from zip(*texts, strict=True)
+
+
+def _format_column(values: Array, cell: CellConverter) -> list[str]:
+    """Return the cells of a column, (row,). Most values recur, so each is converted only once."""
+    keys = values
+    if values.dtype.kind == "f":  # by their bits, so that 0.0 and -0.0 stay apart
+        keys = values.view(f"u{values.itemsize}")
+    _, first_rows, codes = np.unique(keys, return_index=True, return_inverse=True)
+    texts = np.array([str(cell(value)) for value in values[first_rows].tolist()], object)
+    return list(texts[codes].tolist())
 
 
 def _heads(tape: xr.DataTree, variable: VariableSpec, table: xr.Dataset) -> list[str]:
@@ -99,7 +113,7 @@ def cell_of(variable: VariableSpec, words: list[str]) -> CellConverter:
     return lambda number: "" if number == empty else number
 
 
-def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSpec]) -> Iterator[list[Any]]:
+def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSpec]) -> Iterator[Sequence[str]]:
     """Return the rows of a table with slices of bytes: details as JSON, inputs as hex."""
     table = tape[group.where].dataset
     data = tape[group.where].dataset["data"]
@@ -111,15 +125,15 @@ def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSp
             continue
         first = int(offset.min())
         slab = np.asarray(data[first : int((offset + length).max())].values).tobytes()
-        for *values, start, size in zip(*(c.tolist() for c in columns), offset.tolist(), length.tolist(), strict=True):
-            piece = slab[start - first : start - first + size]
-            yield [*(cell(value) for cell, value in zip(cells, values, strict=True)), _text(group, piece)]
+        starts = (offset - first).tolist()
+        texts = [_text(group, slab[start : start + size]) for start, size in zip(starts, length.tolist(), strict=True)]
+        yield from zip(*map(_format_column, columns, cells, strict=True), texts, strict=True)
 
 
 def _text(group: GroupSpec, piece: bytes) -> str:
     if group is INPUTS:
         return piece.hex()
-    return guarded(json.dumps(msgspec.msgpack.decode(piece)[0], sort_keys=True, default=str))
+    return guarded(_DETAIL_ENCODER.encode(msgspec.msgpack.decode(piece)[0]))
 
 
 LEVEL = 4

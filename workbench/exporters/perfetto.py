@@ -2,14 +2,15 @@
 
 There is one process for each process of the run. A learner has tracks for steps, contributions and folds. The syncer
 has one for its merges, and one for each fragment with its rounds and their states. Arrows lead from a contribution to
-its merge, and from a merge to its folds. Faults and incarnations are separate slices. The trace is written event by
-event, so only the merges must fit into memory.
+its merge, and from a merge to its folds. Faults and incarnations are separate slices. The trace is written in small
+batches, so only the merges must fit into memory.
 """
 
 import gzip
 import json
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import batched
 from pathlib import Path
 from typing import Any, TextIO, cast
 
@@ -24,6 +25,8 @@ from workbench.protocol.records import EVALUATOR, FIRST_LEARNER, STEERED, SYNCER
 from workbench.tape.schema import FATES
 
 CLOCKS = "each process's own monotonic clock since the run began; between machines they need not agree"
+BATCH_EVENTS = 1000
+"""Events that are encoded together; a call of the encoder costs more than an event."""
 
 
 def write_trace(tape: xr.DataTree, path: Path) -> None:
@@ -31,10 +34,17 @@ def write_trace(tape: xr.DataTree, path: Path) -> None:
     about = {name: str(tape.attrs.get(name, "")) for name in ("run_id", "clock", "code_version")} | {"clocks": CLOCKS}
     with _opened(path) as file:
         file.write(f'{{"displayTimeUnit":"ms","otherData":{json.dumps(about)},"traceEvents":[\n')
-        for number, event in enumerate(events(tape)):
+        for number, batch in enumerate(batched(events(tape), BATCH_EVENTS, strict=False)):
             file.write(",\n" if number else "")
-            file.write(json.dumps(event, separators=(",", ":"), allow_nan=False))
+            file.write(_encode_lines(batch))
         file.write("\n]}\n")
+
+
+def _encode_lines(batch: Sequence[TraceEvent]) -> str:
+    """Return events as JSON, one a line, with commas between them."""
+    text = json.dumps(batch, separators=(",", ":"), allow_nan=False, check_circular=False)
+    # Each event begins with its phase. No text can look like that, since its quotes are escaped.
+    return text[1:-1].replace(',{"ph":', ',\n{"ph":')
 
 
 def _opened(path: Path) -> TextIO:

@@ -17,6 +17,7 @@ MARK = re.compile(rf"{HIDDEN}(?:#[0-9a-f]{{{TAG_DIGITS}}})?")
 COMMAND_FIELDS = ("command", "script.command")
 
 _PLAIN_WORDS = re.compile(r"[a-z_]{0,18}")  # most texts of a tape
+_WITHOUT_TEXT = frozenset({int, float, bool, type(None)})
 _JOINED_WORD = re.compile(r"""(?:'[^']*+'|"'"|[^ ])++""")
 
 
@@ -68,8 +69,12 @@ class KeyRedactor:
         if isinstance(value, str):
             return self._joined_command(value) if field in COMMAND_FIELDS else self.text(value)
         if type(value) in (list, tuple):
+            if _WITHOUT_TEXT.issuperset(map(type, value)):  # as the clocks in a tape, which has millions
+                return type(value)(value)
             is_command = field in COMMAND_FIELDS and all(isinstance(word, str) for word in value)
-            return type(value)(self.command(value) if is_command else map(self.data, value))
+            if is_command:
+                return type(value)(self.command(value))
+            return type(value)([member if type(member) in _WITHOUT_TEXT else self.data(member) for member in value])
         if isinstance(value, dict):
             return {name: self.data(member, name) for name, member in value.items()}
         return value
