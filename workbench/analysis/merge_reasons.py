@@ -12,7 +12,7 @@ from workbench.algorithms.statistic_tensors import is_robust_rule
 from workbench.analysis.fault_times import all_faults
 from workbench.analysis.merge_round import MergeRound, merge_round
 from workbench.analysis.merge_selection import read_merges
-from workbench.analysis.tables import NS, at_rows, or_none, tables_of
+from workbench.analysis.tables import NS, Tables, at_rows, once, or_none, tables_of
 from workbench.config.registry import read_part
 from workbench.faults.kinds import ENDING_KINDS
 from workbench.protocol.merged_work import ZERO_WEIGHT
@@ -675,7 +675,7 @@ def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
     opened = merged.last(Kind.ROUND_OPENED)
     is_target = (faults.process == process_of(learner)) & (faults.start_ns <= merged_ns)
     acting = is_target & (faults.end_ns >= (merged.time_ns(opened) if opened >= 0 else merged_ns))
-    is_ending = is_target & np.isin(faults.kind.astype(str), DEATH_KINDS)
+    is_ending = is_target & _mark_deaths(tables)
     if is_ending.any():
         # The logs of another trainer record no healing, but a contribution shows it too.
         healed = merged.tape_events.last(Kind.LEARNER_HEALED, max(opened, 0), peer=process_of(learner))
@@ -689,6 +689,12 @@ def _cause(tape: xr.DataTree, merged: MergeRound, learner: int) -> str:
         time_s = tables.since_began(start_ns)
         phrases.append(f"{phrase} at {time_s:.1f} s" if time_s >= 0 else f"{phrase} before training began")
     return _listed(phrases)
+
+
+@once
+def _mark_deaths(tables: Tables) -> Array:
+    """Return which of `all_faults` are of `DEATH_KINDS`, (fault,) bool."""
+    return np.isin(all_faults(tables).kind.astype(str), DEATH_KINDS)
 
 
 def _last_capture_ns(merged: MergeRound, learner: int) -> int:

@@ -18,14 +18,16 @@ def union(spans: Array | Sequence[tuple[int, int]]) -> Array:
         return EMPTY
     given = given[np.argsort(given[:, 0], kind="stable")]
     reach = np.maximum.accumulate(given[:, 1])
-    first = np.r_[True, given[1:, 0] > reach[:-1]]
-    last = np.r_[np.flatnonzero(first)[1:] - 1, len(given) - 1]
+    has_gap = given[1:, 0] > reach[:-1]
+    first = np.concatenate([[True], has_gap])
+    last = np.concatenate([has_gap, [True]])
     return np.stack([given[first, 0], reach[last]], 1)
 
 
 def _end_of_last(spans: Array, times: Array | int) -> Array:
     """Return the end of the last span that begins up to each time; `NEVER` for none."""
-    return np.r_[NEVER, spans[:, 1]][np.searchsorted(spans[:, 0], times, "right")]
+    ends = np.concatenate([[NEVER], spans[:, 1]])
+    return ends[spans[:, 0].searchsorted(times, "right")]
 
 
 def inside(spans: Array, times: Array | int) -> Array:
@@ -59,7 +61,7 @@ def length(spans: Array) -> int:
 
 
 def intersect(a: Array, b: Array) -> Array:
-    return at_least([a, b], 2)
+    return _where([a, b], lambda held: held[0] & held[1])
 
 
 def subtract(a: Array, b: Array) -> Array:
@@ -69,13 +71,20 @@ def subtract(a: Array, b: Array) -> Array:
 
 def at_least(sets: Sequence[Array], count: int) -> Array:
     """Return the times that at least ``count`` of the sets hold."""
-    return _where(sets, lambda held: held.sum(0) >= count)
+    starts, ends = np.sort(np.concatenate([EMPTY, *sets]), axis=0).T
+    edges = np.unique(np.concatenate([starts, ends]))
+    # No two spans of a set overlap, so each span that has begun and not ended stands for one set.
+    holders = starts.searchsorted(edges, "right") - ends.searchsorted(edges, "right")
+    kept = np.flatnonzero(holders[:-1] >= count)
+    return union(np.stack([edges[kept], edges[kept + 1]], 1))
 
 
 def clip(spans: Array, start: int, end: int) -> Array:
     """Return the times within [start, end)."""
-    near = slice(np.searchsorted(spans[:, 1], start, "right"), np.searchsorted(spans[:, 0], end))
-    return np.clip(spans[near], start, end) if start < end else EMPTY
+    if start >= end:
+        return EMPTY
+    near = slice(spans[:, 1].searchsorted(start, "right"), spans[:, 0].searchsorted(end))
+    return np.asarray(np.minimum(np.maximum(spans[near], start), end))
 
 
 def _where(sets: Sequence[Array], keep: Callable[[Array], Array]) -> Array:

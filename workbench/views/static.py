@@ -11,12 +11,14 @@ import re
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import holoviews as hv
 import matplotlib as mpl
 from holoviews.plotting.mpl import MPLRenderer
 from matplotlib.axes import Axes
+from matplotlib.collections import PolyCollection
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
@@ -59,6 +61,8 @@ SHARED_OPTIONS = (
 """Plot options that mean the same in both backends."""
 FILLED = (hv.Area, hv.Rectangles, hv.VSpans, hv.HSpans, hv.Spread, hv.Histogram)
 """Elements that are drawn as areas."""
+BANDS_LABEL = "_bands"
+"""Label of the artist that holds the bands of faults; matplotlib's legends skip it for its underscore."""
 _NOT_IN_XML = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 type Options = dict[str, Any]
@@ -208,7 +212,12 @@ def _draw_panel(panel: Any, ax: Axes, theme: Theme) -> LegendHandles:
     elements = []
     for label, layer, bokeh in zip(labels, layers, layer_options, strict=True):
         style = _translate_style(layer, bokeh, default_colour=line_colour(theme, distinct_labels.index(label)))
-        elements.append(_apply_options(layer.clone(link=False), style | _select_shared(bokeh)))
+        element = layer.clone(link=False)
+        if isinstance(layer, hv.VSpans) and bokeh.get("apply_ranges") is False:
+            # These are the bands of faults. HoloViews would make an artist for each, and a run can have thousands.
+            element = layer.clone([], link=False)
+            style["hooks"] = [partial(_draw_bands, layer, style["facecolor"], style["alpha"])]
+        elements.append(_apply_options(element, style | _select_shared(bokeh)))
         if label and options.get("show_legend", True):
             handles[label] = _make_legend_handle(layer, style)
 
@@ -240,6 +249,17 @@ def _draw_panel(panel: Any, ax: Axes, theme: Theme) -> LegendHandles:
             _add_text_backgrounds(ax, theme_hook.theme)
         _name_faults(ax, theme_hook)
     return handles
+
+
+def _draw_bands(spans: hv.VSpans, colour: str, alpha: float | None, plot: Any, _element: Any) -> None:
+    """Draw spans over the whole height of a panel, as one collection. This is a hook of HoloViews' ``plot``."""
+    ax = plot.handles["axis"]
+    edges = zip(spans.dimension_values(0).tolist(), spans.dimension_values(1).tolist(), strict=True)
+    boxes = [[(start, 0), (end, 0), (end, 1), (start, 1)] for start, end in edges]
+    if boxes:
+        bands = PolyCollection(boxes, facecolors=colour, alpha=alpha, linewidths=0, transform=ax.get_xaxis_transform())
+        bands.set_label(BANDS_LABEL)
+        ax.add_collection(bands, autolim=False)
 
 
 def _flatten_layers(obj: Any, label: str = "") -> Iterator[tuple[str, Any]]:
@@ -308,7 +328,7 @@ def _add_colorbar(ax: Axes, bokeh: Options) -> None:
     # A colour bar of counts has Bokeh's ticks at least 1 apart.
     if getattr(bokeh_ticker, "min_interval", 0) >= 1:
         ticks = MaxNLocator(nbins=5, integer=True)
-    heat_maps = ax.images or ax.collections
+    heat_maps = ax.images or [artist for artist in ax.collections if artist.get_label() != BANDS_LABEL]
     ax.figure.colorbar(heat_maps[-1], cax=ax.inset_axes((1.02, 0, 0.02, 1)), ticks=ticks)
 
 

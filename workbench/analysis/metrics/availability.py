@@ -202,7 +202,10 @@ class FleetActivity:
         step = RoundSchedule.of(self.tables.config).step_of(round_)
         ready = []
         for clean, (times, reached) in zip(self.clean, self.progress, strict=True):
-            since = 0 if step <= 1 else np.r_[times, end][np.searchsorted(reached, step - 1)]
+            since = 0
+            if step > 1:
+                row = reached.searchsorted(step - 1)
+                since = times[row] if row < len(times) else end
             ready.append(spans.clip(clean, max(start, since), end))
         return spans.at_least(ready, self._config_at(start).quorum)
 
