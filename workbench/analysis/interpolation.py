@@ -1,6 +1,7 @@
 """The validation loss of a run between its evaluations."""
 
 import math
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -87,29 +88,47 @@ def first_reach(loss: Array, spent: Array, target: float, *, on_chord: bool = Fa
     >>> first_reach(np.array([4.0, 2.0]), np.array([0, 100]), 3.0)
     41.5037 (after 0, by 100)
     """
-    values = np.asarray(loss, float)
-    at = np.flatnonzero(values <= target)
-    if not len(at):
-        return Reach(math.nan, math.nan, math.nan)
-    last = int(at[0])
-    first = max(last - 1, 0)
-    after = float(spent[first])
-    by = float(spent[last])
-    if after == by or values[last] == target or not np.isfinite(values[[first, last]]).all():
-        return Reach(by, after, by)
-    if not (values <= 0).any():  # a custom loss may have no logarithm
-        values = np.log(values)
-        target = math.log(target)
-    above, below = values[[first, last]].tolist()
-    slopes = [below - above] * 2
-    if not on_chord:
-        slopes = ((by - after) * _fit_slopes(np.asarray(spent, float), values)[[first, last]]).tolist()
+    (reach,) = first_reaches(loss, spent, [target], on_chord=on_chord)
+    return reach
+
+
+def first_reaches(loss: Array, spent: Array, targets: Iterable[float], *, on_chord: bool = False) -> Iterator[Reach]:
+    """Yield the `first_reach` of several losses; the cubic is fitted once for all."""
+    loss = np.asarray(loss, float)
+    is_logarithmic = not (loss <= 0).any()  # a custom loss may have no logarithm
+    values = np.log(loss) if is_logarithmic else loss
+    knot_slopes = None
+    for target in targets:
+        at = np.flatnonzero(loss <= target)
+        if not len(at):
+            yield Reach(math.nan, math.nan, math.nan)
+            continue
+        last = int(at[0])
+        first = max(last - 1, 0)
+        after = float(spent[first])
+        by = float(spent[last])
+        if after == by or loss[last] == target or not np.isfinite(loss[[first, last]]).all():
+            yield Reach(by, after, by)
+            continue
+
+        above, below = values[[first, last]].tolist()
+        slopes = [below - above] * 2
+        if not on_chord:
+            if knot_slopes is None:
+                knot_slopes = _fit_slopes(np.asarray(spent, float), values)
+            slopes = ((by - after) * knot_slopes[[first, last]]).tolist()
+        part = _bisect_cubic(math.log(target) if is_logarithmic else target, above, below, *slopes)
+        yield Reach(after + part * (by - after), after, by)
+
+
+def _bisect_cubic(target: float, start: float, end: float, start_slope: float, end_slope: float) -> float:
+    """Return the part of the way at which a falling cubic of `_evaluate_cubic` meets a target."""
     part = 0.0
     for halvings in range(1, BISECTIONS + 1):
         further = part + 0.5**halvings
-        if _evaluate_cubic(further, above, below, *slopes) >= target:
+        if _evaluate_cubic(further, start, end, start_slope, end_slope) >= target:
             part = further
-    return Reach(after + part * (by - after), after, by)
+    return part
 
 
 def _evaluate_cubic(part: Any, start: Any, end: Any, start_slope: Any, end_slope: Any) -> Any:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import numpy as np
 import xarray as xr
 
-from workbench.analysis.interpolation import first_reach, loss_at
+from workbench.analysis.interpolation import first_reaches, loss_at
 from workbench.analysis.metrics.loss_curves import MEANINGS
 from workbench.analysis.metrics.validation import LADDER, TENTHS
 from workbench.analysis.run_sets.figures import BYTES_TOTAL
@@ -52,7 +52,7 @@ def curves_of(records: Sequence[RunRecord], layout: RunLayout, reach: Sequence[f
             layout.spread([loss_at(points, *run) for run in runs], np.full(len(points), np.nan)),
             {"units": unit, "long_name": "validation loss", "better": "lower"},
         )
-        costs = [[float(first_reach(loss, spent, target)) for target in targets] for spent, loss in runs]
+        costs = [list(map(float, first_reaches(loss, spent, targets))) for spent, loss in runs]
         curves[COSTS[axis]] = (
             (*layout.dims, TARGET),
             layout.spread(costs, np.full(len(targets), np.nan)),

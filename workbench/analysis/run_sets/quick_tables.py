@@ -22,16 +22,18 @@ from workbench.tape.store.to_records import LazyDetails
 from workbench.utils.array_type import Array
 
 USUAL = {
-    "events": "kind process fragment version time_ns reason peer value epoch round step tokens base_version",
+    "events": (
+        "kind process fragment version time_ns reason peer value epoch round step tokens base_version steps setting"
+    ),
     "steps": (
         "learner start_ns event end_ns injected_ns waited_ns n batch epoch loss tokens g learning_rate data_wait_ns "
         "straggler_wait_ns incarnation accumulation"
     ),
     "folds": "reference event",
     "contributions": (
-        "fate fate_event base_version captured_ns merge fragment event c_steps round learner bytes c_tokens step weight"
+        "fate fate_event base_version merge fragment event c_steps learner bytes c_tokens step weight rule_weight"
     ),
-    "merges": "fragment version event round included epoch commit_ns tokens",
+    "merges": "version event round included epoch commit_ns tokens",
     "evals": "merges loss event tokens",
     "details": "data event offset bytes",
 }
