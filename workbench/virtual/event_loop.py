@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
 from workbench.algorithms.part_errors import keep_last_error
 from workbench.algorithms.part_tracebacks import find_traceback, write_tracebacks
@@ -31,11 +32,14 @@ from workbench.utils.logs import log_notes
 from workbench.utils.ownership import remove_own
 from workbench.utils.run_layout import AUTOSAVE_LAYOUT
 from workbench.virtual.autosave import run_autosaves
-from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.results import PartsKeepFailing, RunFailed, RunLost, TrainedRun, TrainingProgress
 from workbench.virtual.stalls import StallDetector
 from workbench.virtual.tape_writer import RecordMonitor, TapeWriter
 from workbench.virtual.world import World
+
+if TYPE_CHECKING:  # it loads JAX, which a simulated cluster does not need
+    from workbench.virtual.jax_backend import JaxBackend
 
 logger = logging.getLogger(__name__)
 
@@ -105,10 +109,11 @@ def run_world(
     if world.finished in (*FAILED, SAME_DATA):
         raise _add_part_error_notes(RunFailed(run, outcome=world.finished, cause=stop_cause), run, writer.monitor)
 
-    if world.finished in budget.REACHED and isinstance(world.arithmetic, JaxBackend):  # it has ended as planned
+    backend = _find_training_backend(world)
+    if world.finished in budget.REACHED and backend is not None:  # it has ended as planned
         with suppress(OSError):
             remove_own(writer.folder.autosave, AUTOSAVE_LAYOUT)  # nothing is left to resume
-        world.arithmetic.finish()  # a script now runs the code after its loop
+        backend.finish()  # a script now runs the code after its loop
     # Only a user's script makes its steps outside this process.
     if not steps_in_process(world.config):
         log_notes(logger, final_warnings(run.path, run.tape), logging.WARNING)
@@ -155,8 +160,9 @@ def _process_events(
     monitor = writer.monitor
     stalls = _build_stall_detector(world)
     autosaver: Iterator[None] = iter(())
-    if autosaves and isinstance(world.arithmetic, JaxBackend):
-        autosaver = run_autosaves(world, world.arithmetic.syncer, writer.folder)
+    backend = _find_training_backend(world)
+    if autosaves and backend is not None:
+        autosaver = run_autosaves(world, backend.syncer, writer.folder)
 
     stop_cause = ""
     event_count = 0
@@ -195,10 +201,17 @@ def _process_events(
     return stop_cause
 
 
+def _find_training_backend(world: World) -> JaxBackend | None:
+    """Return the backend of a world that trains a model; None for a simulated cluster."""
+    if isinstance(world.arithmetic, SymbolicBackend):
+        return None
+    return cast("JaxBackend", world.arithmetic)
+
+
 def _build_stall_detector(world: World) -> StallDetector | None:
     """Return a detector of stalls; None for a simulated cluster, which trains no model and repairs all its outages."""
-    backend = world.arithmetic
-    if not isinstance(backend, JaxBackend):
+    backend = _find_training_backend(world)
+    if backend is None:
         return None
     param_count = sum(backend.fragmentation.sizes)
     return StallDetector(world, model_bytes=PARAM_BYTES * param_count)
@@ -283,7 +296,7 @@ def _name_learners(learners: Iterable[int]) -> str:
 
 def _log_problems(run: TrainedRun, world: World, monitor: RecordMonitor) -> None:
     """Warn, after a run's end, of custom parts that changed variables, and of a failed checkpoint."""
-    if isinstance(world.arithmetic, JaxBackend):
+    if _find_training_backend(world) is not None:
         log_notes(logger, changed_variables(), logging.WARNING)
     if monitor.has_lost_checkpoint:
         log_notes(logger, [last_checkpoint_failure(run.tape)], logging.WARNING)
