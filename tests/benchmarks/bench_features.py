@@ -1,8 +1,8 @@
 """CPU time of every feature through Python, the command and the page, ranked by the seconds lost to its yardstick.
 
-Run as ``python -m tests.benchmarks.bench_features [FEATURE ...] [--inputs FOLDER]``. The features are the rows of
-`tests.benchmarks.feature_table`. Each figure is one measurement, and includes all processes that the feature starts.
-A page's figure is the time of its server alone.
+Run as ``python -m tests.benchmarks.bench_features [FEATURE ...] [--size SIZE] [--inputs FOLDER]``. The features are
+the rows of `tests.benchmarks.feature_table`. Each figure is one measurement, and includes all processes that the
+feature starts. A page's figure is the time of its server alone.
 """
 
 import argparse
@@ -12,9 +12,10 @@ import sys
 import tempfile
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
@@ -110,8 +111,8 @@ def measure_work_s(feature: Feature, case: Case) -> float:
     return 0.0 if feature.least_work is None else measure_cpu_s(partial(feature.least_work, case))
 
 
-def time_pages(names: list[str], inputs: Path) -> Iterator[Timing]:
-    """Time the server's start, and its work for the first visit of each feature's page."""
+def time_pages(cases: list[tuple[str, str]], inputs: Path) -> Iterator[Timing]:
+    """Time the server's start, and its work for the first visit of a page, for each feature and size."""
     with ExitStack() as contexts:
         _, browser = contexts.enter_context(open_folder_and_browser())
         others = set(psutil.Process().children())
@@ -120,16 +121,15 @@ def time_pages(names: list[str], inputs: Path) -> Iterator[Timing]:
         tab = browser.new_page()
         yield Timing("serve, command", visit_page(tab, address, server), measure_imports_s(FEATURES["share"].libraries))
 
-        for name in names:
+        for name, size in cases:
             feature = FEATURES[name]
-            for size in feature.sizes:
-                case = Case(size, find_input(feature, size, inputs), inputs)
-                paths = case.runs if feature.page == "compare" else [case.path]
-                runs = [path.relative_to(inputs.parent) for path in paths if feature.write_input is not None]
-                query = urlencode({"page": feature.page, "run": runs}, doseq=True)
-                before_s = read_cpu_s(server)
-                after_s = visit_page(tab, f"{address}&{query}", server)
-                yield Timing(f"{name}, {size}, page", after_s - before_s, measure_work_s(feature, case))
+            case = Case(size, find_input(feature, size, inputs), inputs)
+            paths = case.runs if feature.page == "compare" else [case.path]
+            runs = [path.relative_to(inputs.parent) for path in paths if feature.write_input is not None]
+            query = urlencode({"page": feature.page, "run": runs}, doseq=True)
+            before_s = read_cpu_s(server)
+            after_s = visit_page(tab, f"{address}&{query}", server)
+            yield Timing(f"{name}, {size}, page", after_s - before_s, measure_work_s(feature, case))
 
 
 def visit_page(tab: Any, address: str, server: psutil.Process) -> float:
@@ -144,29 +144,32 @@ def visit_page(tab: Any, address: str, server: psutil.Process) -> float:
     raise TimeoutError(f"{address} keeps its server or its browser busy")
 
 
-def survey(names: list[str], inputs: Path) -> list[Timing]:
+def survey(names: list[str], sizes: Sequence[str], inputs: Path) -> list[Timing]:
     """Time the features, and print each figure as it comes; return them with the greatest loss first."""
     for name in wb.__all__:  # no feature pays for the imports of the next
         getattr(wb, name)
     feature_inputs.train_alone(feature_inputs.configure("small", rounds=2))  # nor for compiling their common step
 
+    cases = [(name, size) for name in names for size in FEATURES[name].sizes if size in sizes]
+    measurements = [time_calls(name, size, inputs) for name, size in cases]
+    if with_pages := [(name, size) for name, size in cases if FEATURES[name].page is not None]:
+        measurements.append(time_pages(with_pages, inputs))
+
     timings = []
-    for name in names:
-        for size in FEATURES[name].sizes:
-            for timing in time_calls(name, size, inputs):
-                print(timing, file=sys.stderr)
-                timings.append(timing)
-    if with_pages := [name for name in names if FEATURES[name].page is not None]:
-        timings += time_pages(with_pages, inputs)
+    for timing in chain.from_iterable(measurements):
+        print(timing, file=sys.stderr)
+        timings.append(timing)
     return sorted(timings, key=lambda timing: -timing.lost_s)
 
 
-def run(names: list[str] | None = None, inputs: Path | None = None) -> list[Row]:
+def run(
+    names: list[str] | None = None, sizes: Sequence[str] = feature_inputs.SIZES, inputs: Path | None = None
+) -> list[Row]:
     """Print the ranking; return the seconds that all features lose together."""
     with tempfile.TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore", category=wb.RunWarning):
         inputs = inputs or Path(folder)
         inputs.mkdir(exist_ok=True)
-        timings = survey(names or list(FEATURES), inputs.absolute())
+        timings = survey(names or list(FEATURES), sizes, inputs.absolute())
     print(f"{'':<32} {'CPU s':>8} {'yardstick':>10} {'lost':>8}", *timings, sep="\n")
     return [figure("lost by all features together", sum(timing.lost_s for timing in timings), "CPU s")]
 
@@ -174,6 +177,7 @@ def run(names: list[str] | None = None, inputs: Path | None = None) -> list[Row]
 if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("names", nargs="*", choices=list(FEATURES), metavar="FEATURE", help=", ".join(FEATURES))
+    parser.add_argument("--size", choices=feature_inputs.SIZES, help="only this size of input")
     parser.add_argument("--inputs", type=Path, help="keep the inputs in this folder, for the next time")
     arguments = parser.parse_args()
-    run(arguments.names, arguments.inputs)
+    run(arguments.names, [arguments.size] if arguments.size else feature_inputs.SIZES, arguments.inputs)

@@ -23,7 +23,8 @@ WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1536, "seq_
 """A decoder of 19M parameters."""
 SEEDS = {"small": 2, "large": 12}
 """Seeds of each of the two arms of a sweep."""
-WORDS = "the a syncer learner merges waits for its fragment of model and sends outer gradient after each step".split()
+SENTENCE = "the a syncer learner merges waits for its fragment of model and sends outer gradient after each step"
+WORDS = SENTENCE.split()
 
 
 def configure(size: str, **settings: Any) -> RunConfig:

@@ -198,7 +198,9 @@ FEATURES = {
     "netcdf": _export("netcdf", inputs.write_long_tape, _read),
     "perfetto": _export("perfetto", inputs.write_long_tape, _read),
     "tensorboard": _export("tensorboard", inputs.write_run, _read),
-    "svg": Feature(inputs.write_run, command="export {path} --format svg --out {out}.svg", least_work=_read, libraries=PLOTS),
+    "svg": Feature(
+        inputs.write_run, command="export {path} --format svg --out {out}.svg", least_work=_read, libraries=PLOTS
+    ),
     "gif": Feature(
         inputs.write_run,
         python=lambda case: wb.views.gif(case.path, case.out.with_suffix(".gif")),

@@ -15,7 +15,7 @@ from tests.analysis.runs import EVERY_FAULT, rec, simulated, with_evals
 from tests.analysis.tapes import taped
 from workbench.analysis.tables import blocks
 from workbench.config import ConfigError
-from workbench.exporters.api import guarded
+from workbench.exporters.api import _format_column, guarded
 from workbench.protocol.records import Kind
 from workbench.tape.errors import StorageFull
 from workbench.tape.schema import GROUPS, NO_WORD
@@ -80,6 +80,11 @@ def test_csv_has_every_row_of_every_table(tape: xr.DataTree, tmp_path: Path, mon
         whole = json.loads(json.dumps(records[event].detail))
         assert detail == {key: whole[key] for key in detail}
     assert details[1] == {"values": {"quorum": -2}, "who": "@home"}
+
+
+def test_a_column_keeps_the_order_and_the_signs_of_its_cells() -> None:
+    column = np.array([0.5, -0.0, np.nan, 0.0, 0.5], np.float32)
+    assert _format_column(column, repr) == ["0.5", "-0.0", "nan", "0.0", "0.5"]
 
 
 def test_no_text_of_a_tape_is_a_formula(tape: xr.DataTree, tmp_path: Path) -> None:

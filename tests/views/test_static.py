@@ -82,6 +82,17 @@ def test_long_row_labels_do_not_push_a_title_out_of_its_panel(columns: int, monk
             assert extent.x1 < (column + 1) * canvas.bbox.width / columns
 
 
+def test_each_fault_has_a_band_over_the_whole_height(monkeypatch) -> None:
+    figure = views.goodput(faulty())
+    (spans,) = figure.traverse(specs=[hv.VSpans])
+    monkeypatch.setattr(static, "encode", lambda canvas, *_: canvas)
+    (ax,) = static.render(figure, "svg").axes
+    (bands,) = (artist for artist in ax.collections if artist.get_label() == static.BANDS_LABEL)
+    extents = [path.get_extents().extents.tolist() for path in bands.get_paths()]
+    assert extents and extents == [[start, 0, end, 1] for start, end in spans.array(spans.kdims).tolist()]
+    assert bands.get_transform() is ax.get_xaxis_transform()
+
+
 def test_an_area_has_the_colour_of_its_legend() -> None:
     image = Image.open(io.BytesIO(static.render(views.goodput(faulty(), width=600, height=300), "png", dpi=96)))
     assert image.size == (600, 300)

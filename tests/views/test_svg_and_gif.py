@@ -40,12 +40,20 @@ def test_a_title_stays_text() -> None:
 def test_every_state_is_drawn_with_its_sign_and_colour() -> None:
     """A sign that the font lacks would raise a warning."""
     cells = [make_cell(f"L{n}", state, n, 0.0, 1.0, []) for n, state in enumerate(STATES)]
+    assert {cell["sign"] for cell in cells} <= set(texts(grid_svg(GridFrame("", cells), LIGHT, 640)))
     few, every = grid_images([GridFrame("", cells[:1]), GridFrame("", cells)], LIGHT, 640)
     assert few.size == every.size
     for image, states in ((few, ["training"]), (every, STATES)):
         drawn = {colour for _, colour in image.getcolors(1 << 16)}
         shown = {colour for colour in COLOURS.values() if ImageColor.getrgb(colour) in drawn} - {"#808080"}
         assert shown == {COLOURS[state] for state in states} - {"#808080"}
+
+
+def test_a_frame_shows_its_numbers_and_keeps_nothing_of_the_frame_before() -> None:
+    first, second = (GridFrame("", [make_cell("L0", "training", step, 0.0, 1.0, [])], 0.0) for step in (1, 2))
+    before, after = grid_images([first, second], LIGHT, 640)
+    (alone,) = grid_images([second], LIGHT, 640)
+    assert before.tobytes() != after.tobytes() == alone.tobytes()
 
 
 @pytest.mark.parametrize("theme", ["light", "dark"])
