@@ -40,14 +40,14 @@ class Timing(NamedTuple):
 
     name: str
     cpu_s: float
-    yardstick_s: float
+    floor_s: float
 
     @property
     def lost_s(self) -> float:
-        return self.cpu_s - self.yardstick_s
+        return self.cpu_s - self.floor_s
 
     def __str__(self) -> str:
-        return f"{self.name:<32} {self.cpu_s:8.2f} {self.yardstick_s:10.2f} {self.lost_s:8.2f}"
+        return f"{self.name:<32} {self.cpu_s:8.2f} {self.floor_s:10.2f} {self.lost_s:8.2f}"
 
 
 def read_cpu_s(root: psutil.Process) -> float:

@@ -17,7 +17,7 @@ PLOTS = f"{TABLES}, panel, holoviews.plotting.bokeh"
 
 
 class Case(NamedTuple):
-    """What a feature is called with: its size, its input, and a path that does not exist yet."""
+    """The arguments of a feature: a size, the input of that size, and a path that does not exist yet."""
 
     size: str
     path: Path
