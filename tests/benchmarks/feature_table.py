@@ -154,7 +154,11 @@ FEATURES = {
         sizes=SMALL,
     ),
     "replay": Feature(
-        inputs.write_run, lambda case: wb.replay(case.path), "replay {path}", least_work=_train, libraries=TRAINING
+        inputs.write_run,
+        lambda case: wb.replay(case.path).check_all(),
+        "replay {path}",
+        least_work=_train,
+        libraries=TRAINING,
     ),
     "audit": Feature(inputs.write_run, lambda case: wb.audit(case.path), least_work=_train, sizes=SMALL),
     "geometry": Feature(inputs.write_run, lambda case: wb.geometry(case.copy()), least_work=_train, sizes=SMALL),
