@@ -26,8 +26,6 @@ CELL_HEIGHT = 78
 """Height of a cell [pixels]."""
 CELL_PADDING = 18
 """Part of a cell's width that holds no text [pixels]."""
-CELL_PADDING = 18
-"""Part of a cell's width that holds no text [pixels]."""
 GAP = 8
 """Margin of a cell [pixels]."""
 HEAD = 34
