@@ -43,7 +43,7 @@ def test_a_sample_reads_as_recorded_without_its_corpus(commit, sample, tmp_path,
         tape.with_name("journal").unlink()
     monkeypatch.chdir(tmp_path)
     if commit in READ_ON_CHORDS:
-        monkeypatch.setattr(curves, "first_reach", partial(curves.first_reach, on_chord=True))
+        monkeypatch.setattr(curves, "first_reaches", partial(curves.first_reaches, on_chord=True))
         monkeypatch.setattr(curves, "loss_at", loss_on_chord)
     values = json.loads(json.dumps(samples.READERS[sample]()))
     if commit == "5bbe941" and sample == "evaluations":  # its time_s was the end of an evaluation

@@ -5,7 +5,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import workbench as wb
-from workbench.utils.files import replacing
 
 RESULTS = Path(__file__).parents[2] / "results" / "findings.json"
 """The published file of results. Studies with files of their own keep them beside it."""
@@ -32,5 +31,6 @@ def locate_beside(results_path: Path, name: str) -> Path:
 def storing(path: Path) -> Iterator[Path]:
     """Yield a draft that then replaces ``path``, whose folder is made if need be."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(path) as draft:
-        yield draft
+    draft = path.with_suffix(".draft")
+    yield draft
+    draft.replace(path)
