@@ -56,23 +56,18 @@ def test_step_says_what_it_did(arithmetic: LearnerArithmetic) -> None:
     assert (result.tokens, result.batch, result.accumulation) == (2 * 16, 2, 1)
 
 
-@pytest.mark.parametrize(
-    ("params_beyond_limit", "long_step_tokens", "expected_steps"),
-    [(0, 33, [0, 4, 8]), (0, 32, list(range(10))), (-1, 32, [])],
-)
+@pytest.mark.parametrize(("params_beyond_limit", "expected_steps"), [(0, [0, 4, 8]), (-1, [])])
 def test_only_a_large_model_trims_the_heap(
     config: RunConfig,
     program: TrainingProgram,
     monkeypatch: pytest.MonkeyPatch,
     params_beyond_limit: int,
-    long_step_tokens: int,
     expected_steps: list[int],
 ) -> None:
     step = 0
     trimmed_steps = []
     monkeypatch.setattr(jax_trainer, "trim_heap", lambda: trimmed_steps.append(step))
     monkeypatch.setattr(jax_trainer, "TRIM_FROM_PARAMS", sum(program.fragmentation.sizes) - params_beyond_limit)
-    monkeypatch.setattr(jax_trainer, "LONG_STEP_TOKENS", long_step_tokens)
     learner = LearnerArithmetic(config, 0, program, program.fragmentation)
     learner.state.load(initial_weights(config))
     for step in range(1, 10):

@@ -54,8 +54,7 @@ Each step allocates new params. glibc seldom fits an aligned block into the hole
 heap keeps growing, by several times the model's size.
 """
 TRIM_EVERY_STEPS = 4
-LONG_STEP_TOKENS = 1024
-"""Tokens from which each step ends with a trim. Its page faults would add 3 % to a step of 256 tokens."""
+"""A trim after each step would save another 4 % of the memory, but add 3 % to a short step in page faults."""
 
 type _BatchKey = tuple[int, int, int, Ranges]
 """The local step, the size and number of its micro-batches, and any dealt sequences, which determine a batch."""
@@ -238,10 +237,10 @@ class JaxTrainer:
 
         metrics = self._read_metrics(device_metrics, dispatched)
         self.data_wait_ns = self._data_wait.end_step()
-        tokens = dispatched.tokens
-        if self._trims_heap and (n % TRIM_EVERY_STEPS == 0 or tokens >= LONG_STEP_TOKENS):
+        if self._trims_heap and n % TRIM_EVERY_STEPS == 0:
             trim_heap()  # now, since the old params are still published, and the next step will reuse their pages
 
+        tokens = dispatched.tokens
         if TOKENS in metrics:  # the loss has counted them itself, and a metric is a mean over the micro-batches
             tokens = round(metrics.pop(TOKENS) * accumulation)
         return StepResult(
