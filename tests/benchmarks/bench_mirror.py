@@ -28,17 +28,23 @@ PAIRS = 4
 WINDOW_S = 10.0
 UPLOADS = 2
 LIMIT_S = 900.0
+LEASE_S = 600.0
+"""Long enough that the suspended mirror process is not replaced as hung."""
 
 
 def run(pairs: int = PAIRS, window_s: float = WINDOW_S, uploads: int = UPLOADS) -> list[Row]:
     config = preset("llama-20m").set(
-        {"inner.batch_size": 1}, rounds=10**6, eval_every=0, checkpoint_every=0, checkpoints_kept=1
+        {"inner.batch_size": 1, "machine.hang_limit_s": 0},
+        rounds=10**6,
+        eval_every=0,
+        checkpoint_every=0,
+        checkpoints_kept=1,
     )
     on: list[Window] = []
     off: list[Window] = []
     with tempfile.TemporaryDirectory() as name, object_store(Path(name)) as store:
         folder = Path(name) / "run"
-        with launch(config, folder, mirror=store.url("bench")) as run:
+        with launch(config, folder, mirror=store.url("bench"), lease_s=LEASE_S) as run:
             run.await_control()
             until(lambda: bool(run.status()["mirror"]["checkpoint"]), "the first checkpoint is mirrored", LIMIT_S)
             supervisor = psutil.Process(address_of(folder).pid)
