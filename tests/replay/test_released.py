@@ -14,7 +14,7 @@ from workbench.protocol.records import SYNCER, Kind
 from workbench.protocol.rules import FIRST, NEWEST, rules_of
 from workbench.protocol.settings import fixed_settings_of, settings_book_of
 from workbench.protocol.syncer import restart
-from workbench.tape import JournalContents, read_journal
+from workbench.tape import read_header, read_journal
 from workbench.virtual.backend import SymbolicBackend
 from workbench.virtual.lifecycle import resume_run
 from workbench.virtual.world import World
@@ -23,16 +23,17 @@ SECOND = 10**9
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> JournalContents:
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("released") / "journal"
     path.write_bytes(lzma.decompress((Path(__file__).parent / "released" / "journal.xz").read_bytes()))
-    return read_journal(path)
+    return path
 
 
-def test_a_resumed_run_gets_todays_rules(released: JournalContents) -> None:
-    config = from_toml(released.header["config"])
-    half = next(i for i, r in enumerate(released.records) if r.kind == Kind.MERGE_COMMITTED and r.time_ns > 2 * SECOND)
-    world = World(config, SymbolicBackend(config.fragments), history=released.records[: half + 1])
+def test_a_resumed_run_gets_todays_rules(released: Path) -> None:
+    config = from_toml(read_header(released)["config"])
+    records = read_journal(released).records
+    half = next(i for i, r in enumerate(records) if r.kind == Kind.MERGE_COMMITTED and r.time_ns > 2 * SECOND)
+    world = World(config, SymbolicBackend(config.fragments), history=records[: half + 1])
     resume_run(world)
     world.run(until_ns=60 * SECOND)
     assert world.finished == "rounds"
@@ -46,6 +47,6 @@ def test_a_restart_keeps_the_quarantine_of_a_released_journal(tmp_path: Path) ->
     path = tmp_path / "journal"
     path.write_bytes(lzma.decompress((Path(__file__).parent / "released" / "spoilt.xz").read_bytes()))
     contents = read_journal(path)
-    config = from_toml(contents.header["config"])
+    config = from_toml(read_header(path)["config"])
     state = restart.restore(fixed_settings_of(config), settings_book_of(config), contents.records).state
     assert [learner for learner, member in state.members.items() if member.quarantined] == [1]

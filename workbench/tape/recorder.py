@@ -199,7 +199,6 @@ class Recorder:
     def take(self, records: ColumnarRecords, end: int) -> None:
         """Commit records that the journal just got, up to its length ``end`` [bytes], without reading them again."""
         contents = JournalContents(
-            header=self.header,
             records=cast("Any", records),  # the tables also accept records in columns
             inputs=[],
             positions=[],

@@ -36,7 +36,7 @@ def test_records_come_back(tmp_path_factory: pytest.TempPathFactory, records: li
     journal_of(path, list(records))
     contents = read_journal(path)
     assert contents.records == records and contents.dropped_bytes == 0
-    assert contents.header["seeds"] == {"data": 3}
+    assert read_header(path)["seeds"] == {"data": 3}
 
 
 def test_inputs_keep_their_place(tmp_path: Path) -> None:

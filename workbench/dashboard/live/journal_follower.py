@@ -8,7 +8,7 @@ from workbench.config import RunConfig
 from workbench.dashboard.live.history import RunHistory
 from workbench.protocol.settings import settings_book_of
 from workbench.tape import TapeError
-from workbench.tape.journal.file import read_journal
+from workbench.tape.journal.file import read_header, read_journal
 from workbench.tape.run_files import fragmentation_of_header
 
 CHUNK_BYTES = 256 << 10
@@ -77,9 +77,9 @@ class JournalFollower:
     def _read_chunk(self) -> None:
         """Fold the next whole frames into the history, and move behind them."""
         contents = read_journal(self._path, self._offset, CHUNK_BYTES)
-        if not self.fragment_sizes and contents.header.get("manifest"):
-            self.fragment_sizes = fragmentation_of_header(contents.header, self._config.fragments).sizes
-            self.scenario = contents.header.get("faults", {}).get("scenario", "")
+        if self._offset == 0 and (header := read_header(self._path)).get("manifest"):
+            self.fragment_sizes = fragmentation_of_header(header, self._config.fragments).sizes
+            self.scenario = header.get("faults", {}).get("scenario", "")
         with self._history_lock:
             for record in contents.records:
                 self.history.note(record)

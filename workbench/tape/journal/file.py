@@ -68,9 +68,8 @@ class Input(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class JournalContents(NamedTuple):
-    """Result of `read_journal`: the journal's header, then records and inputs in journal order."""
+    """Result of `read_journal`: records and inputs in journal order."""
 
-    header: dict[str, Any]
     records: list[Record]
     inputs: list[Input]
     positions: list[int]  # for each input, how many of the records precede it
@@ -78,6 +77,14 @@ class JournalContents(NamedTuple):
     dropped_bytes: int  # length of the incomplete last write (the torn tail) after that; reading removes nothing
 
 
+class _Signature(msgspec.Struct):
+    """The fields of a header that identify a journal. Its decoder skips the manifests, which can be megabytes long."""
+
+    magic: Any = None
+    format: Any = None
+
+
+_SIGNATURE_DECODER = msgspec.msgpack.Decoder(_Signature)
 _RECORDS_DECODER = msgspec.msgpack.Decoder(list[Record])
 _INPUTS_DECODER = msgspec.msgpack.Decoder(list[Input])
 _HEADER_DECODER = msgspec.msgpack.Decoder(dict[str, Any])
@@ -105,14 +112,14 @@ def read_journal(path: str | Path, offset: int = 0, limit_bytes: int | None = No
     path = Path(path)
     with _translate_read_errors(path), path.open("rb") as file:
         file_bytes = file.seek(0, os.SEEK_END)
-        header, header_end = _read_header_frame(file, path, file_bytes)
+        _payload, header_end = _read_header_frame(file, path, file_bytes)
         start = max(offset, header_end)
         _check_not_truncated(path, start, file_bytes)
 
         available_bytes = file_bytes - start
         file.seek(start)
         block, requested_bytes = _read_block(file, available_bytes, limit_bytes)
-        contents = _decode_block(block, start, header, path)
+        contents = _decode_block(block, start, path)
 
         # A frame that the limit has cut is judged by the next read, which begins with it.
         stopped_at_limit = requested_bytes < available_bytes and contents.offset > start
@@ -141,7 +148,7 @@ def _read_block(file: BinaryIO, available_bytes: int, limit_bytes: int | None) -
         requested_bytes = first_frame_bytes
 
 
-def _decode_block(block: memoryview, start: int, header: dict[str, Any], path: Path) -> JournalContents:
+def _decode_block(block: memoryview, start: int, path: Path) -> JournalContents:
     """Decode a block that was read from byte ``start`` of a journal, up to its first incomplete or corrupt frame."""
     records: list[Record] = []
     inputs: list[Input] = []
@@ -159,9 +166,8 @@ def _decode_block(block: memoryview, start: int, header: dict[str, Any], path: P
             inputs.extend(new_inputs)
             positions.extend([len(records)] * len(new_inputs))  # how many of the block's records precede each input
 
-    return JournalContents(
-        header=header, records=records, inputs=inputs, positions=positions, offset=start + parsed_bytes, dropped_bytes=0
-    )
+    offset = start + parsed_bytes
+    return JournalContents(records=records, inputs=inputs, positions=positions, offset=offset, dropped_bytes=0)
 
 
 def iter_record_frames(path: Path, offset: int = 0) -> Iterator[tuple[int, list[Record]]]:
@@ -191,8 +197,8 @@ def _iter_frames(path: Path, offset: int) -> Iterator[tuple[int, int, memoryview
     """Yield end [bytes], kind and payload of each whole frame from ``offset`` on, except for the header."""
     with _translate_read_errors(path), path.open("rb", buffering=READ_BUFFER_BYTES) as file:
         file_bytes = file.seek(0, os.SEEK_END)
-        header, header_end = _read_header_frame(file, path, file_bytes)
-        del header  # its manifest can be megabytes long
+        payload, header_end = _read_header_frame(file, path, file_bytes)
+        del payload  # its manifest can be megabytes long
         offset = max(offset, header_end)
         _check_not_truncated(path, offset, file_bytes)
 
@@ -211,7 +217,7 @@ def find_header_end(path: Path) -> int:
     """Return where the first frame after the header begins [bytes]."""
     with path.open("rb") as file:
         file_bytes = file.seek(0, os.SEEK_END)
-        _header, header_end = _read_header_frame(file, path, file_bytes)
+        _payload, header_end = _read_header_frame(file, path, file_bytes)
     return header_end
 
 
@@ -220,12 +226,13 @@ def read_header(path: str | Path) -> dict[str, Any]:
     path = Path(path)
     with _translate_read_errors(path), path.open("rb") as file:
         file_bytes = file.seek(0, os.SEEK_END)
-        header, _header_end = _read_header_frame(file, path, file_bytes)
+        payload, _header_end = _read_header_frame(file, path, file_bytes)
+    header: dict[str, Any] = _decode_payload(_HEADER_DECODER, payload, path)
     return header
 
 
-def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[dict[str, Any], int]:
-    """Return a journal's header and its end [bytes]. Refuse other files, and journals of a newer format."""
+def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[memoryview, int]:
+    """Return a journal's encoded header and its end [bytes]. Refuse other files, and journals of a newer format."""
     refusal = f"{path} is not a journal of this workbench"
     file.seek(0)
     frame = read_frame(file, file_bytes, HEADER_BYTES_MAX)
@@ -235,11 +242,11 @@ def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[dic
     if kind != HEADER:
         raise TapeError(f"{refusal}, or its header is damaged")
 
-    header = _decode_payload(_HEADER_DECODER, payload, path)
-    if header.get("magic") != MAGIC:
+    signature = _decode_payload(_SIGNATURE_DECODER, payload, path)
+    if signature.magic != MAGIC:
         raise TapeError(f"{refusal}: its header lacks {MAGIC!r}")
-    check_known(path, "journal format", header.get("format"), FORMAT)
-    return header, header_end
+    check_known(path, "journal format", signature.format, FORMAT)
+    return payload, header_end
 
 
 def _check_not_truncated(path: Path, offset: int, file_bytes: int) -> None:
