@@ -303,8 +303,9 @@ class CausalIndex:
         stops = self.past(event)
         nonzero = np.flatnonzero(stops)
         lasts = [self.last(q, int(stops[q])) for q in nonzero.tolist()]
+        precedes_another = self._compare_pairs(lasts).any(0).tolist()
         links = {}
-        for q, candidate, is_known in zip(nonzero.tolist(), lasts, self._precede_another(lasts), strict=True):
+        for q, candidate, is_known in zip(nonzero.tolist(), lasts, precedes_another, strict=True):
             if q == own:
                 links[candidate] = PROGRAM_ORDER
             elif not is_known:
@@ -328,24 +329,30 @@ class CausalIndex:
             seen |= {(arrow.cause, arrow.effect) for arrow in arrows}
             future = {arrow.effect for arrow in arrows}
 
-    def _precede_another(self, events: list[int]) -> list[bool]:
-        """Return for events of different processes whether each happened before another of them."""
+    def _compare_pairs(self, events: list[int]) -> np.ndarray[Any, np.dtype[np.bool_]]:
+        """Return for events of different processes whether one happened after another, (later, earlier)."""
         if not events:
-            return []
+            return np.zeros((0, 0), bool)
         clock_entries = np.stack([self.clock_of(event) for event in events])[:, self.process[events]]
         np.fill_diagonal(clock_entries, -1)
-        known: list[bool] = (clock_entries.max(0) >= self.seq[events]).tolist()
-        return known
+        return np.asarray(clock_entries >= self.seq[events])
 
     def direct_effects(self, event: int) -> list[CausalLink]:
-        """Return the direct effects of an event in ascending order."""
+        """Return the direct effects of an event in ascending order: those that have it among their direct causes."""
+        own = int(self.process[event])
         starts = self.future(event)
-        received = self.events.extents["causes"].rows_between(event, event).tolist()
-        firsts = {self._own[q][start] for q, start in enumerate(starts.tolist()) if start < self.lengths[q]}
-        links = []
-        for candidate in sorted(firsts | set(received)):
-            links += [CausalLink(candidate, how) for cause, how in self.direct_causes(candidate) if cause == event]
-        return links
+        reached = np.flatnonzero(starts < self.lengths).tolist()
+        firsts = [self._own[q][int(starts[q])] for q in reached]
+        follows_another = self._compare_pairs(firsts).any(1).tolist()
+        links = {}
+        for q, candidate, is_indirect in zip(reached, firsts, follows_another, strict=True):
+            if q == own:
+                links[candidate] = PROGRAM_ORDER
+            elif not is_indirect:
+                links[candidate] = HEARD
+        for received in self.events.extents["causes"].rows_between(event, event).tolist():
+            links[received] = MESSAGE
+        return [CausalLink(*link) for link in sorted(links.items())]
 
     def chain(self, a: int, b: int) -> list[CausalLink]:
         """Return the events by which a reaches b, from a to b, each with its relation to the previous one.
