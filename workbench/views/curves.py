@@ -537,7 +537,7 @@ def waits(
     sample_s = np.linspace(0.0, run_s, BOUND_SAMPLES)
     sample_ns = (run.span_ns[0] + sample_s / NS).astype(np.int64)
     fleet = fleet_of(tables_of(run, config))
-    bound_s = np.array([fleet.bound(time_ns) for time_ns in sample_ns.tolist()])
+    bound_s = fleet.bounds(sample_ns)
     # B is infinite if the grace window has no cap, or if too few learners can take part.
     has_bound = np.isfinite(bound_s)
     y_axis = axis("wait_s", "time to the next merge [s]", np.r_[wait_s, bound_s], log=True)

@@ -106,13 +106,12 @@ def gaps(tables: Tables) -> MergeGaps:
     if len(without_syncer := spans.clip(without_syncer, began, closed)):
         due = spans.union(np.concatenate([due, without_syncer]))
     start, end = due.T
-    bound = np.array([fleet.bound(time) for time in start.tolist()], float)
     return MergeGaps(
         start_ns=start,
         end_ns=end,
         stopped_ns=spans.covered(self_stops(tables), start, end),
         off_clock_ns=measure_off_clock_ns(tables, start, end),
-        bound_s=bound,
+        bound_s=fleet.bounds(start),
         span_ns=int(measure_wall_ns(tables, began, closed)),
     )
 
@@ -212,38 +211,42 @@ class FleetActivity:
     def _config_at(self, time_ns: int) -> RunConfig:
         return [config for since, config in self.policy if since <= time_ns][-1]
 
-    def bound(self, time_ns: int) -> float:
-        """Return B at a time; from a fault on with the values before it."""
-        config = self._config_at(time_ns)
-        longest = []
-        typical = []
+    def bounds(self, times_ns: Array) -> Array:
+        """Return B at each time [s]; from a fault on with the values before it."""
+        if not len(times_ns):  # as in most runs, whose pulls then need not be read
+            return np.zeros(0)
+        longest: list[list[float]] = [[] for _ in times_ns]  # (time, clean learner)
+        typical: list[list[float]] = [[] for _ in times_ns]
         for clean, (ended, took) in zip(self.clean, self.steps, strict=True):
-            if not spans.inside(clean, time_ns):
-                continue
-            before = self._before_faults(time_ns, ended)
-            until = int(np.searchsorted(ended, before, "right"))
-            recent = took[max(0, until - RECENT_STEPS) : until]
-            if len(recent):
-                longest.append(float(recent.max()))
-                typical.append(median(recent.tolist()))
-        cap_s = grace_cap_s(config, median(typical or [0.0]))
-        return bound_s(config, longest, cap_s, self._pull_limit_s(time_ns, config))
+            counts = ended.searchsorted(self._before_faults(times_ns, ended), "right")
+            rows = np.flatnonzero(spans.inside(clean, times_ns) & (counts > 0))
+            for row, count in zip(rows.tolist(), counts[rows].tolist(), strict=True):
+                recent = took[max(0, count - RECENT_STEPS) : count].tolist()
+                longest[row].append(max(recent))
+                typical[row].append(median(recent))
 
-    def _before_faults(self, time_ns: int, ended: Array) -> int:
-        """Return the start of the faults that act at a time, unless no step ended before them."""
-        at = int(np.searchsorted(self.fault_spans[:, 0], time_ns, "right")) - 1
-        if at >= 0 and time_ns < self.fault_spans[at, 1] and len(ended) and ended[0] <= self.fault_spans[at, 0]:
-            return int(self.fault_spans[at, 0])
-        return time_ns
+        pulls_s = self._slowest_pulls_s(times_ns).tolist()
+        bounds = np.zeros(len(times_ns))
+        for row, time_ns in enumerate(times_ns.tolist()):
+            config = self._config_at(time_ns)
+            cap_s = grace_cap_s(config, median(typical[row] or [0.0]))
+            pull_limit_s = min(max(4 * pulls_s[row], config.pull_limit_min_s), config.heartbeat_limit_s)
+            bounds[row] = bound_s(config, longest[row], cap_s, pull_limit_s)
+        return bounds
 
-    def _pull_limit_s(self, time_ns: int, config: RunConfig) -> float:
-        """Return max(4 x the largest moving average of a learner's pulls, least), never above the heartbeat limit."""
-        averages = [
-            float(average[at - 1])
-            for times, average in self.pulls
-            if (at := int(np.searchsorted(times, time_ns, "right"))) > 0
-        ]
-        return min(max(4 * max(averages, default=0.0), config.pull_limit_min_s), config.heartbeat_limit_s)
+    def _before_faults(self, times_ns: Array, ended: Array) -> Array:
+        """Return for each time the start of the faults that act then, unless no step ended before them."""
+        if not len(self.fault_spans) or not len(ended):
+            return times_ns
+        starts = self.fault_spans[:, 0]
+        latest_start_ns = starts[starts.searchsorted(times_ns, "right") - 1]
+        counts_from_start = spans.inside(self.fault_spans, times_ns) & (ended[0] <= latest_start_ns)
+        return np.where(counts_from_start, latest_start_ns, times_ns)
+
+    def _slowest_pulls_s(self, times_ns: Array) -> Array:
+        """Return the largest moving average of a learner's pulls at each time; 0 before the first."""
+        averages = [np.r_[0.0, average][times.searchsorted(times_ns, "right")] for times, average in self.pulls]
+        return np.asarray(np.max([np.zeros(len(times_ns)), *averages], axis=0))
 
 
 fleet_of = once(FleetActivity)
@@ -328,7 +331,7 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
     stopped = self_stops(tables)
     rows = []
     merged = np.sort(tables.events["time_ns"][tables.events_of(Kind.MERGED)])
-    fleet = fleet_of(tables)
+    bounds_s = fleet_of(tables).bounds(injected.start_ns).tolist()
     for i in np.argsort(injected.start_ns, kind="stable").tolist():
         start = int(injected.start_ns[i])
         end = int(min(injected.end_ns[i], max(tables.span_ns[1], start)))
@@ -343,7 +346,7 @@ def fault_waits(tables: Tables) -> list[dict[str, Any]]:
                 "start_s": tables.since_began(start),
                 "for_s": (end - start) * NS,
                 "longest_s": float(between.max()) * NS if len(between) else None,
-                "bound_s": fleet.bound(start),
+                "bound_s": bounds_s[i],
             }
         )
     return rows

@@ -129,19 +129,21 @@ def shares_within(tables: Tables, windows: Sequence[tuple[int, int]]) -> list[Ti
     spent = np.zeros((len(windows), tables.learners, 1 + len(CAUSES)))
     is_unmeasured = np.zeros((tables.learners, len(CAUSES)), bool)
     for learner, presence in enumerate(presences(tables)):
-        low, high = _find_allocated_spans_ns(tables)[learner]
+        allocated = _find_allocated_spans_ns(tables)[learner]
+        since_ns, until_ns = np.clip(windows, *allocated).astype(np.int64).reshape(-1, 2).T
         is_unmeasured[learner] = _find_unmeasured_causes(tables, learner)
         steps = _steps_of(tables, learner)
         stopped = stopped_spans(tables, process_of(learner))
         learner_adoptions = adopted[tables.events["process"][adopted] == process_of(learner)]
         gaps = _gap_causes(tables, presence, steps, learner_adoptions, stopped)
         gaps["failover"] = failover_spans(tables, process_of(learner))
-        for number, window in enumerate(windows):
-            since, until = np.clip(window, low, high).tolist()
-            parts = _of_learner((since, until), _near(steps, since, until), gaps, stopped)
-            if len(gaps["failover"]):
-                parts["failover"] += float(measure_off_clock_ns(tables, since, until))
-            spent[number, learner] = [parts[name] for name in ("useful", *CAUSES)]
+
+        parts = _sum_steps(since_ns, until_ns, steps, stopped)
+        for cause, between_steps in _divide_gaps(allocated, steps, gaps).items():
+            parts[cause] = parts.get(cause, 0.0) + spans.covered(between_steps, since_ns, until_ns)
+        if len(gaps["failover"]):
+            parts["failover"] += measure_off_clock_ns(tables, since_ns, until_ns)
+        spent[:, learner] = np.stack([parts[name] for name in ("useful", *CAUSES)], 1)
     return [TimeShares(part[:, 0], part[:, 1:], is_unmeasured) for part in spent]
 
 
@@ -256,11 +258,22 @@ def _measure_compilation_ns(steps: dict[str, Array], stopped: Array) -> Array:
     return compiling_ns
 
 
-def _near(steps: dict[str, Array], since: int, until: int) -> dict[str, Array]:
-    """Return the steps that meet a window, and the next one, which may have waited within it."""
-    first = int(np.searchsorted(steps["ended_ns"], since, "right"))
-    last = int(np.searchsorted(steps["begin_ns"], until, "left")) + 1
-    return {name: column[first:last] for name, column in steps.items()}
+def _sum_steps(since_ns: Array, until_ns: Array, steps: dict[str, Array], stopped: Array) -> dict[str, Array]:
+    """Return the time in steps within each window, (window,), by cause of badput, and ``useful``."""
+    firsts = np.searchsorted(steps["ended_ns"], since_ns, "right")
+    stops = np.minimum(np.searchsorted(steps["begin_ns"], until_ns) + 1, len(steps["begin_ns"]))
+    counts = np.maximum(stops - firsts, 0)
+    edges = np.r_[0, np.cumsum(counts)]
+    window = np.repeat(np.arange(len(counts)), counts)  # a step once for each window that it is near
+    rows = firsts[window] + np.arange(len(window)) - edges[window]
+    near = {name: column[rows] for name, column in steps.items()}
+    parts = _in_steps((since_ns[window], until_ns[window]), near, stopped)
+
+    spent_ns = np.stack(list(parts.values()))  # (part, row)
+    sums_ns = np.zeros((len(parts), len(counts)))
+    for number, (start, stop) in enumerate(pairwise(edges.tolist())):
+        sums_ns[:, number] = spent_ns[:, start:stop].sum(1)  # pairwise, so it rounds less than `np.bincount`
+    return dict(zip(parts, sums_ns, strict=True))
 
 
 def _in_steps(window: tuple[Any, Any], steps: dict[str, Array], stopped: Array) -> dict[str, Array]:
@@ -291,23 +304,17 @@ def _in_steps(window: tuple[Any, Any], steps: dict[str, Array], stopped: Array) 
     }
 
 
-def _of_learner(
-    window: tuple[int, int], steps: dict[str, Array], gaps: dict[str, Array], stopped: Array
-) -> dict[str, float]:
-    """Return useful time and badput by cause of one learner, which add up to the length of the window."""
-    inside = _in_steps(window, steps, stopped)
+def _divide_gaps(allocated: tuple[int, int], steps: dict[str, Array], gaps: dict[str, Array]) -> dict[str, Array]:
+    """Return the allocated time of a learner outside its steps, as disjoint spans by cause."""
     start = steps["begin_ns"]
-    parts = dict.fromkeys(CAUSES, 0.0) | {name: float(spent.sum()) for name, spent in inside.items()}
-    rest = spans.subtract(spans.union([window]), spans.union(np.stack([start, steps["end_ns"]], 1)))
+    rest = spans.subtract(spans.union([allocated]), spans.union(np.stack([start, steps["end_ns"]], 1)))
     gaps = gaps | {"waiting": spans.union(np.stack([start - steps["before_ns"], start], 1))}
-    for cause in ("failover", "down", "starting", "recovering", "waiting", "lost"):
-        if not len(gaps[cause]):
-            continue
-        overlap = spans.intersect(rest, gaps[cause])
-        parts[cause] += spans.length(overlap)
-        rest = spans.subtract(rest, overlap)
-    parts["overhead"] += spans.length(rest)
-    return parts
+    by_cause = dict.fromkeys(("failover", "down", "starting", "recovering", "waiting", "lost"), spans.EMPTY)
+    for cause in by_cause:
+        if len(gaps[cause]):
+            by_cause[cause] = spans.intersect(rest, gaps[cause])
+            rest = spans.subtract(rest, by_cause[cause])
+    return by_cause | {"overhead": rest}
 
 
 def _gap_causes(
