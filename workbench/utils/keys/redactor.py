@@ -76,7 +76,10 @@ class KeyRedactor:
                 return type(value)(self.command(value))
             return type(value)([member if type(member) in _WITHOUT_TEXT else self.data(member) for member in value])
         if isinstance(value, dict):
-            return {name: self.data(member, name) for name, member in value.items()}
+            return {
+                name: member if type(member) in _WITHOUT_TEXT else self.data(member, name)
+                for name, member in value.items()
+            }
         return value
 
     def _joined_command(self, line: str) -> str:
