@@ -2,17 +2,18 @@
 
 from os import PathLike
 from pathlib import Path
+from typing import Any
 
 import xarray as xr
 
+from workbench.analysis.run_sets.grid import RUN, SEED
+from workbench.analysis.run_sets.saved import is_saved
 from workbench.errors import ConfigError
 from workbench.exporters.api import AtomicOutput
 from workbench.tape.run_files import folder_of
 from workbench.utils.paths import local_path
-from workbench.views.sharing.bundle import collect_bundle, write_zip
 from workbench.views.sharing.run_file import MergeRange, SharedFile, run_file
-from workbench.views.sharing.sweep_file import is_sweep, sweep_file
-from workbench.views.sources import FigureSource, load_source
+from workbench.views.sources import FigureSource, is_list, load_source
 
 
 def share(
@@ -84,8 +85,10 @@ def write_shared(
     if out is not None:  # a wrong name is refused before the work
         output = _prepare_output(out, force)
     if output is not None and output.path.suffix.lower() == ".zip":
-        if merges is not None or not is_sweep(source):
+        if merges is not None or not _is_sweep(source):
             raise ConfigError(f"a bundle is for a whole sweep; share one run as {output.path.with_suffix('.html')}")
+        from workbench.views.sharing.bundle import collect_bundle, write_zip  # loads Numba
+
         files = collect_bundle(source, note)
         with output as partial_path:
             write_zip(files, partial_path)
@@ -101,9 +104,11 @@ def write_shared(
 
 def _render_source(source: FigureSource, merges: MergeRange | None, note: str | None) -> SharedFile:
     """Return the shared file of a sweep or of a single run, without writing it. The arguments are as for `share`."""
-    if is_sweep(source):
+    if _is_sweep(source):
         if merges is not None:
             raise ConfigError("a range of merges is for one run; share that run's folder, or leave the range out")
+        from workbench.views.sharing.sweep_file import sweep_file  # loads Numba
+
         return sweep_file(source, note)
 
     tape = load_source(source)
@@ -112,6 +117,24 @@ def _render_source(source: FigureSource, merges: MergeRange | None, note: str | 
     folder = folder_of(tape)
     name = folder.name if folder else tape.name or "run"
     return run_file(tape, name, merges=merges, note=note)
+
+
+def _is_sweep(source: Any) -> bool:
+    """Return whether a source stands for several runs: their Dataset or its file, a list, or a folder of runs."""
+    if isinstance(source, xr.Dataset):
+        return RUN in source or SEED in source.dims
+    if is_saved(source):
+        return True
+    if not isinstance(source, str | PathLike):
+        return is_list(source)
+    folder = Path(source)
+    if not folder.is_dir() or _is_run_folder(folder):
+        return False
+    return any(map(_is_run_folder, folder.iterdir()))
+
+
+def _is_run_folder(folder: Path) -> bool:
+    return (folder / "config.toml").is_file()
 
 
 def _prepare_output(out: str | PathLike[str], force: bool) -> AtomicOutput:

@@ -34,7 +34,6 @@ from workbench.views.result import result_html
 from workbench.views.sharing import document
 from workbench.views.sharing.redaction import Redactor
 from workbench.views.sharing.run_file import SharedFile, build_redactor, describe_thinning
-from workbench.views.sources import is_list
 from workbench.views.study_text import list_remarks, name_setting
 from workbench.views.timeline import timeline_data
 
@@ -44,24 +43,6 @@ TIMELINES_MAX = 8
 """Most combinations of settings that get a timeline."""
 TIMELINE_LIMITS: dict[str, Any] = {"merges_max": 500, "steps_max": 4000, "explained": 100}
 """Limits of each timeline. They are lower than for a single run, so that the file can still be mailed."""
-
-
-def is_sweep(source: Any) -> bool:
-    """Return whether a source stands for several runs: their Dataset or its file, a list, or a folder of runs."""
-    if isinstance(source, xr.Dataset):
-        return RUN in source or SEED in source.dims
-    if is_saved(source):
-        return True
-    if not isinstance(source, str | os.PathLike):
-        return is_list(source)
-    folder = Path(source)
-    if not folder.is_dir() or _is_run_folder(folder):
-        return False
-    return any(map(_is_run_folder, folder.iterdir()))
-
-
-def _is_run_folder(folder: Path) -> bool:
-    return (folder / "config.toml").is_file()
 
 
 def sweep_file(source: Any, note: str | None = None) -> SharedFile:
