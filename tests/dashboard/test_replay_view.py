@@ -19,6 +19,7 @@ from workbench.dashboard.replay.recording import Recording
 from workbench.dashboard.session import Session
 from workbench.dashboard.site import Site
 from workbench.dashboard.urls import address_in
+from workbench.tape.outages import SIMULATED
 from workbench.views.reach_text import COSTS, reach_html
 from workbench.views.timeline import tracks
 
@@ -148,3 +149,12 @@ def test_a_long_run_has_its_timeline_before_all_steps_and_details_are_read(recor
     view._start_whole_run()
     settle(view)
     assert view.timeline.data["overview"]["t"] and tracks.logged_series.called
+
+
+@pytest.mark.parametrize("is_simulated", [False, True])
+def test_workers_are_warmed_up_only_for_a_tape_with_weights(recording, monkeypatch, is_simulated):
+    view = open_view(recording, "")
+    monkeypatch.setattr(view.session.site.effects, "warm_up", warm_up := Mock())
+    monkeypatch.setitem(recording.tape.attrs, SIMULATED, is_simulated)
+    view.timeline.on_message({"offered": "kill:3:1"})
+    assert warm_up.called != is_simulated

@@ -33,6 +33,7 @@ from workbench.dashboard.urls import AXES, COMPARE, LIVE, NEW, SHOWN, TABS, Page
 from workbench.effects.proposals import ProposedChange
 from workbench.errors import ConfigError
 from workbench.tape import TapeError, being_written
+from workbench.tape.outages import SIMULATED
 from workbench.views.markup import html
 from workbench.views.status import count_recorded_lags
 
@@ -341,6 +342,8 @@ class ReplayView:
         if "logged" in message:
             self._feed.logged = str(message["logged"])
             self._request_update()
+        if self.recording.tape.attrs.get(SIMULATED):  # it has no weights, so loading JAX would prepare no answer
+            message.pop("offered", None)
         self.effects.on_message(message)
 
     def _take_timeline_state(self, message: dict[str, Any]) -> dict[str, Any]:
