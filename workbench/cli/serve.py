@@ -7,6 +7,7 @@ from pathlib import Path
 from workbench.cli.options import Parser
 from workbench.cli.output import print_result
 from workbench.errors import ConfigError
+from workbench.utils.garbage import frozen_imports
 
 PORT_MAX = 65535
 
@@ -34,8 +35,9 @@ def run_serve(arguments: argparse.Namespace) -> int:
     """
     _check_flags(arguments)
 
-    from workbench.dashboard.startup import open_dashboard
-    from workbench.tape.run_folder import RUNS
+    with frozen_imports():  # Panel collects all garbage after each visit of a page
+        from workbench.dashboard.startup import open_dashboard
+        from workbench.tape.run_folder import RUNS
 
     pages = open_dashboard(
         arguments.runs or [RUNS],
