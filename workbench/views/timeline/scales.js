@@ -33,10 +33,15 @@ const roundTicks = (low, high, most) => {
   return Array.from({ length: clamp(count, 0, most + 1) }, (_, at) => +((first + at) * step).toPrecision(12));
 };
 
-const numberText = (value, decimals) =>
-  Math.abs(value) >= 1e9 ? value.toExponential(1) : value.toLocaleString("en-US", { maximumFractionDigits: decimals });
-const secondsText = (seconds, decimals = 2) =>
-  seconds.toLocaleString("en-US", { minimumFractionDigits: decimals, maximumFractionDigits: decimals }) + " s";
+// `toLocaleString` would build a formatter for each number, which takes far longer than formatting it.
+const NUMBER_FORMATS = new Map();
+const formatNumber = (value, minimumFractionDigits, maximumFractionDigits) => {
+  const key = `${minimumFractionDigits} ${maximumFractionDigits}`;
+  if (!NUMBER_FORMATS.has(key)) NUMBER_FORMATS.set(key, new Intl.NumberFormat("en-US", { minimumFractionDigits, maximumFractionDigits }));
+  return NUMBER_FORMATS.get(key).format(value);
+};
+const numberText = (value, decimals) => Math.abs(value) >= 1e9 ? value.toExponential(1) : formatNumber(value, 0, decimals);
+const secondsText = (seconds, decimals = 2) => formatNumber(seconds, decimals, decimals) + " s";
 const plural = (count, word) => `${numberText(count, 0)} ${word}${count === 1 ? "" : "s"}`;
 const laneName = learner => learner === SYNCER ? "syncer" : "L" + learner;
 const learnerColour = (palette, learner) => palette.lines[learner % palette.lines.length];
