@@ -4,11 +4,11 @@ Tables become a folder of CSV files, or one NetCDF-4 file with a group for each.
 traces, `workbench.inference` models.
 """
 
+import csv
 import fnmatch
 import json
 import math
 import os
-import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -39,7 +39,6 @@ from workbench.utils.run_layout import run_that_wrote
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """First letters of a text that a spreadsheet may execute."""
-_NEEDS_QUOTES = re.compile(r'[,"\r\n]')
 _DETAIL_ENCODER = json.JSONEncoder(sort_keys=True, default=str)
 type CellConverter = Callable[[Any], Any]
 
@@ -49,14 +48,7 @@ def write_csv(tape: xr.DataTree, folder: Path) -> None:
         if group.dim == "byte":
             continue
         with (folder / f"{group.name}.csv").open("w", encoding="utf-8", newline="") as file:
-            file.writelines(",".join(row) + "\n" for row in _rows(tape, group))
-
-
-def _quote(text: str) -> str:
-    """Return a cell as `csv.writer` would write it. That looks at each letter of each cell, though most cells recur."""
-    if _NEEDS_QUOTES.search(text) is None:
-        return text
-    return '"' + text.replace('"', '""') + '"'
+            csv.writer(file, lineterminator="\n").writerows(_rows(tape, group))
 
 
 def guarded(text: str) -> str:
@@ -71,13 +63,13 @@ def guarded(text: str) -> str:
 
 
 def _rows(tape: xr.DataTree, group: GroupSpec) -> Iterator[Sequence[str]]:
-    """Return head and rows of a table, with quotes around the cells that need them."""
+    """Return head and rows of a table."""
     table = tape[group.where].dataset
     variables = [v for v in group.variables if v.name in table]
     if group in (DETAILS, INPUTS):
         yield from _with_slices(tape, group, variables)
         return
-    yield [_quote(name) for v in variables for name in _heads(tape, v, table)]
+    yield [name for v in variables for name in _heads(tape, v, table)]
     cells = [cell_of(v, list(tape.attrs["words"])) for v in variables]
     for columns in blocks(table, group.dim, [v.name for v in variables]):
         texts: list[list[str]] = []
@@ -93,7 +85,7 @@ def _format_column(values: Array, cell: CellConverter) -> list[str]:
     if values.dtype.kind == "f":  # by their bits, so that 0.0 and -0.0 stay apart
         keys = values.view(f"u{values.itemsize}")
     _, first_rows, codes = np.unique(keys, return_index=True, return_inverse=True)
-    texts = np.array([_quote(str(cell(value))) for value in values[first_rows].tolist()], object)
+    texts = np.array([str(cell(value)) for value in values[first_rows].tolist()], object)
     return list(texts[codes].tolist())
 
 
@@ -141,7 +133,7 @@ def _with_slices(tape: xr.DataTree, group: GroupSpec, variables: list[VariableSp
 def _text(group: GroupSpec, piece: bytes) -> str:
     if group is INPUTS:
         return piece.hex()
-    return _quote(guarded(_DETAIL_ENCODER.encode(msgspec.msgpack.decode(piece)[0])))
+    return guarded(_DETAIL_ENCODER.encode(msgspec.msgpack.decode(piece)[0]))
 
 
 LEVEL = 4
