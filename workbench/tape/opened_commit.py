@@ -18,13 +18,13 @@ from workbench.tape.schema import GROUPS
 from workbench.tape.store import repository
 from workbench.tape.store.columns import (
     RowSelector,
-    SmallChunks,
     StoredColumn,
     check_root,
     open_columns,
     read_columns,
     read_root_group,
 )
+from workbench.tape.store.fetching import ChunkFiles
 from workbench.utils.array_type import Array
 
 _TRIES = 3
@@ -57,7 +57,7 @@ class OpenedCommit:
         self._head = _chain_head(attrs)
         self._later: Mapping[str, StoredColumn] = {}
         self._unsettled: dict[str, Array] = {}
-        self._chunks = SmallChunks()
+        self._files = ChunkFiles(self._absolute_path)
 
     def __deepcopy__(self, memo: dict[int, Any]) -> OpenedCommit:
         return self  # or a copy of one column would copy the rows that all others keep
@@ -92,10 +92,11 @@ class OpenedCommit:
             if self._later:
                 return [self._read_later(name, *key) for name in names]
             columns = [self._columns[name] for name in names]
-            if _is_whole(key, columns[0].shape):  # the caller keeps it, and does not ask again
+            if not _is_whole(key, columns[0].shape):  # the caller keeps a whole column, and does not ask again
+                self.keep_unsettled(names)
+            elif len(columns) > 1:  # a small table takes one call to Icechunk, and its files one for each column
                 return read_columns(columns, key)
-            self.keep_unsettled(names)
-            return read_columns(columns, key, cache=self._chunks)
+            return read_columns(columns, key, files=self._files)
 
     def _read_later(self, name: str, rows: RowSelector, across: RowSelector = slice(None)) -> Array:
         """Return rows as they were, from the later commit and the unsettled rows."""

@@ -8,9 +8,9 @@ from zarr.core.sync import sync
 
 from workbench.tape import TapeError, open_tape
 from workbench.tape.schema import GROUPS
-from workbench.tape.store import repository
+from workbench.tape.store import fetching, repository
 from workbench.tape.store.arrays import encode_array_metadata, encode_group_metadata
-from workbench.tape.store.fetching import fetch_keys
+from workbench.tape.store.fetching import ChunkFiles, OverlaidStore, fetch_keys
 
 CHUNKS = {f"column/c/{number}": bytes([number]) * 4096 for number in range(40)}  # too large to be inlined
 
@@ -52,8 +52,29 @@ def test_only_missing_keys_are_asked_for_again(folder, single_requests):
 @pytest.mark.parametrize("part", ["chunks", "manifests"])
 def test_a_failed_read_is_no_missing_key(folder, part):
     min((folder / part).iterdir()).unlink()
-    with pytest.raises(icechunk.IcechunkError):
-        fetch_keys(open_store(folder), ["column/c/45", *CHUNKS])
+    for fetch in (fetch_keys, ChunkFiles(folder).fetch):
+        with pytest.raises(icechunk.IcechunkError):
+            fetch(open_store(folder), ["column/c/45", *CHUNKS])
+
+
+def test_icechunk_is_asked_only_for_chunks_that_were_never_written(folder, monkeypatch):
+    repository.commit(repository.open_repository(folder), [], [("column/c/41", b"inlined")], "a small chunk")
+    uncommitted = {"column/c/2": b"replaced", "later/c/0": b"new"}
+    store = OverlaidStore(open_store(folder), uncommitted)
+    expected = {**CHUNKS, **uncommitted, "column/c/41": b"inlined", "column/c/45": None}
+    asked = []
+    monkeypatch.setattr(fetching, "fetch_keys", lambda store, keys: asked.extend(keys) or [None] * len(keys))
+
+    assert ChunkFiles(folder).fetch(store, list(expected)) == list(expected.values())
+    assert asked == ["column/c/45"]
+
+
+def test_chunks_of_a_repository_in_memory_need_no_files(folder, tmp_path):
+    [array] = fetch_keys(open_store(folder), ["column/zarr.json"])
+    in_memory = repository.create(None)
+    metadata = [("zarr.json", encode_group_metadata({})), ("column/zarr.json", array)]
+    repository.commit(in_memory, metadata, CHUNKS.items(), "chunks")
+    assert ChunkFiles(tmp_path).fetch(repository.read_store(in_memory), list(CHUNKS)) == list(CHUNKS.values())
 
 
 def test_a_tape_is_read_in_batches(closed, single_requests):

@@ -17,7 +17,7 @@ from workbench.tape.errors import TapeError, damaged
 from workbench.tape.journal.file import PROCESSES_MAX
 from workbench.tape.schema import FORMAT_NAME, GROUPS, SCHEMA_VERSION, GroupSpec, VariableSpec
 from workbench.tape.store.arrays import CHUNK_WIDTH_STEP, ceil_div, decode_chunk, encode_array_metadata, get_dims
-from workbench.tape.store.fetching import fetch_keys, list_chunk_numbers
+from workbench.tape.store.fetching import ChunkFiles, fetch_keys, list_chunk_numbers
 from workbench.tape.store.row_builders import FRAGMENTS_MAX
 from workbench.utils.stored_versions import check_known
 
@@ -30,40 +30,6 @@ type RowSelector = int | slice | np.ndarray[Any, Any]
 """Rows to read, or columns of a table's second axis."""
 
 _REQUIRED_ATTRIBUTES = ("run_id", "words", "rows", "journal_offset", "closed")
-
-
-class SmallChunks:
-    """Cache of the compressed chunks of one commit that are small enough to stay in memory.
-
-    Reports pass over the same few columns again and again, and to fetch a chunk costs more than to decode it.
-    """
-
-    CHUNK_BYTES = 64 << 10
-    TOTAL_BYTES = 6 << 20
-
-    def __init__(self) -> None:
-        self._chunks: dict[str, bytes] = {}
-        self._cached_bytes = 0
-
-    def fetch(self, store: Any, keys: Sequence[str]) -> list[bytes | None]:
-        """Return chunks from the cache, or else from the commit's store; None for one that was never written."""
-        missing_keys = [key for key in keys if key not in self._chunks]
-        fetched = dict(zip(missing_keys, fetch_keys(store, missing_keys), strict=True))
-
-        # Nothing is evicted: a pass over more than fits would push out each chunk before its next use.
-        for key, chunk in fetched.items():
-            free_bytes = self.TOTAL_BYTES - self._cached_bytes
-            if chunk is not None and len(chunk) <= min(self.CHUNK_BYTES, free_bytes):
-                self._chunks[key] = chunk
-                self._cached_bytes += len(chunk)
-
-        chunks = []
-        for key in keys:
-            if key in fetched:
-                chunks.append(fetched[key])
-            else:
-                chunks.append(self._chunks[key])
-        return chunks
 
 
 class StoredColumn:
@@ -144,7 +110,7 @@ class StoredColumn:
 def read_columns(
     columns: Sequence[StoredColumn],
     key: RowSelector | tuple[RowSelector, ...] = slice(None),
-    cache: SmallChunks | None = None,
+    files: ChunkFiles | None = None,
 ) -> list[np.ndarray[Any, Any]]:
     """Read the same rows of several columns, whose chunks are fetched together. Return an array for each.
 
@@ -154,7 +120,7 @@ def read_columns(
         The columns to read, all of one store.
     key
         The rows, or the rows and the cells of a second axis. Each index acts on its own axis.
-    cache
+    files
         If given, it fetches the chunks instead.
     """
     if not columns:
@@ -175,7 +141,7 @@ def read_columns(
         if not column.is_placeholder:
             all_chunk_keys += chunk_keys
 
-    fetch = fetch_keys if cache is None else cache.fetch
+    fetch = fetch_keys if files is None else files.fetch
     fetched = fetch(store, all_chunk_keys)
 
     arrays = []

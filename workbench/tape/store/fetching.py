@@ -1,7 +1,9 @@
-"""Fetching of many keys of a Zarr store in one call. A call to Icechunk costs far more than a small value in it."""
+"""Fetching of many keys of a Zarr store at once. A call to Icechunk costs far more than a small value in it."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from zarr.abc.buffer import BufferPrototype
@@ -53,6 +55,66 @@ async def _fetch_keys(store: Any, keys: Sequence[str]) -> list[bytes | None]:
         buffers[index] = buffer
 
     return [None if buffer is None else buffer.to_bytes() for buffer in buffers]
+
+
+class _ChunkFile(NamedTuple):
+    """The bytes of a chunk in a file of a repository's folder ``chunks``."""
+
+    name: str
+    offset: int
+    length: int
+
+
+class ChunkFiles:
+    """Reader of one commit's chunks straight from their files, in the repository at ``folder``.
+
+    Icechunk takes ten times as long to hand a chunk over as its file takes to read, and reports pass over the same few
+    columns again and again. So it is only asked where the chunks of an array lie, once, and for those that are not
+    there: it tells a chunk that was never written from a damaged one, and has the chunks of a repository in memory.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = str(folder / "chunks")
+        self._places_by_array: dict[str, dict[str, _ChunkFile | bytes]] = {}
+
+    def fetch(self, store: Any, keys: Sequence[str]) -> list[bytes | None]:
+        """Return what `fetch_keys` does, for keys of chunks in the commit's store."""
+        chunks = {key: self._read(store, key) for key in keys}
+        unread_keys = [key for key, chunk in chunks.items() if chunk is None]
+        chunks.update(zip(unread_keys, fetch_keys(store, unread_keys), strict=True))
+        return [chunks[key] for key in keys]
+
+    def _read(self, store: Any, key: str) -> bytes | None:
+        """Return a chunk, or None to leave it to Icechunk."""
+        if isinstance(store, OverlaidStore):
+            return store.values[key] if key in store.values else self._read(store.committed, key)
+        array = key.rpartition("/c/")[0]
+        if array not in self._places_by_array:
+            self._places_by_array[array] = sync(_locate_chunks(store, array))
+
+        place = self._places_by_array[array].get(key)
+        if not isinstance(place, _ChunkFile):
+            return place
+        with suppress(OSError), open(f"{self._folder}/{place.name}", "rb", buffering=0) as file:
+            return file.readall()[place.offset : place.offset + place.length]
+        return None
+
+
+async def _locate_chunks(store: Any, array: str) -> dict[str, _ChunkFile | bytes]:
+    """Return the file of each chunk of an array by key, or its bytes if the manifest holds them."""
+    from icechunk import ChunkType, IcechunkError  # the store has imported it
+
+    places: dict[str, _ChunkFile | bytes] = {}
+    with suppress(IcechunkError, KeyError):  # the array may be newer than the commit; `fetch_keys` reports any damage
+        async for coordinates, kinds, names, offsets, lengths, inlined in store.array_chunk_iterator(array):
+            files = map(_ChunkFile, names, offsets.tolist(), lengths.tolist(), strict=True)
+            for row, (position, kind, file) in enumerate(zip(coordinates.tolist(), kinds.tolist(), files, strict=True)):
+                key = f"{array}/c/{'/'.join(map(str, position))}"
+                if kind == ChunkType.native:
+                    places[key] = file
+                elif kind == ChunkType.inline:
+                    places[key] = inlined[row]
+    return places
 
 
 def list_chunk_numbers(store: Any, path: str) -> set[int]:
