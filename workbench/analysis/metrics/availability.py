@@ -97,7 +97,7 @@ def gaps(tables: Tables) -> MergeGaps:
     A merge is due throughout a failover and a shard's outage, since only the syncer is missing.
     """
     began, closed = tables.span_ns
-    merged = tables.events["time_ns"][np.r_[tables.events_of(Kind.MERGED), declined_rounds(tables)]]
+    merged = np.r_[tables.merged_ns, tables.events["time_ns"][declined_rounds(tables)]]
     edges = np.unique(np.clip(np.r_[began, merged, closed], began, closed))
     long = np.flatnonzero(np.diff(edges) * NS > shortest_bound_s(tables.config))
     fleet = fleet_of(tables)

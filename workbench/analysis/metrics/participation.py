@@ -96,20 +96,23 @@ def windows(tables: Tables) -> tuple[Array, Array]:
     """
     merges = tables["merges"]
     merged = tables.merged_ns
+    openings = tables.events_of(Kind.ROUND_OPENED)
     return (
-        first_opened_ns(tables, merges["epoch"], merges["round"], merged),
+        first_opened_ns(tables, openings, merges["epoch"], merges["round"], merged),
         np.where(merges["commit_ns"] >= 0, merges["commit_ns"], merged),
     )
 
 
-def first_opened_ns(tables: Tables, epochs: Array, rounds: Array, unknown_ns: Array) -> Array:
-    """Return when rounds were first opened in their epochs [ns]; ``unknown_ns`` where that is not recorded."""
+def first_opened_ns(tables: Tables, openings: Array, epochs: Array, rounds: Array, unknown_ns: Array) -> Array:
+    """Return when rounds were first opened in their epochs [ns]; ``unknown_ns`` where that is not recorded.
+
+    ``openings`` are the events that opened these rounds, and may include those of others.
+    """
     events = tables.events
-    opened = events.of_rounds(Kind.ROUND_OPENED, rounds)
-    keys = [events[name][opened] for name in ("epoch", "round")]
+    keys = [events[name][openings] for name in ("epoch", "round")]
     # counted from the end of the journal, the first opening is the last one
-    first = last_before(keys, events.count - opened, [epochs, rounds], np.full(len(rounds), events.count + 1))
-    return at_rows(events["time_ns"][opened], first, unknown_ns)
+    first = last_before(keys, events.count - openings, [epochs, rounds], np.full(len(rounds), events.count + 1))
+    return at_rows(events["time_ns"][openings], first, unknown_ns)
 
 
 INCLUDED = "included"

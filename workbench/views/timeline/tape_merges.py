@@ -114,9 +114,9 @@ def read_merged_s(tables: Tables, rows: Array) -> Array:
 def read_opened_s(tables: Tables, rows: Array) -> Array:
     """Return when the rounds of some merges were first opened, (row,); the merge's time if that is not recorded."""
     merges = tables.sliced["merges"]
-    opened_ns = first_opened_ns(
-        tables, merges["epoch"][rows], merges["round"][rows], unknown_ns=_read_recorded_ns(tables, rows)
-    )
+    rounds = merges["round"][rows]
+    openings = tables.events.of_rounds(Kind.ROUND_OPENED, rounds)
+    opened_ns = first_opened_ns(tables, openings, merges["epoch"][rows], rounds, _read_recorded_ns(tables, rows))
     return np.asarray(tables.since_began(opened_ns))
 
 
