@@ -133,11 +133,11 @@ def store_stdlib(run: Path) -> None:
         link_or_copy(cached, run / STDLIB_FILE)
 
 
-def link_or_copy(source: Path, target: Path) -> None:
+def link_or_copy(source: str | Path, target: str | Path) -> None:
     try:
         os.link(source, target)
     except OSError:
-        write_private(target, source.read_bytes())
+        write_private(Path(target), Path(source).read_bytes())
 
 
 def _archive(files: Sequence[SourceFile]) -> bytes:

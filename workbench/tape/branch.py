@@ -66,7 +66,7 @@ def share_checkpoint(parent: RunFolder, branch: RunFolder, number: int) -> None:
     source = parent.checkpoints / str(number)
     target = branch.checkpoints / str(number)
     try:
-        shutil.copytree(source, target, copy_function=_link, ignore=shutil.ignore_patterns(HISTORY))
+        shutil.copytree(source, target, copy_function=link_or_copy, ignore=shutil.ignore_patterns(HISTORY))
     except OSError:
         shutil.rmtree(target, ignore_errors=True)
 
@@ -76,13 +76,9 @@ def link_tape(source: Path, target: Path) -> None:
     store = repository.open_repository(source)
     with reading(source):
         commit = store.lookup_branch(repository.BRANCH)
-        shutil.copytree(source, target, copy_function=_link)
+        shutil.copytree(source, target, copy_function=link_or_copy)
         if store.lookup_branch(repository.BRANCH) != commit:
             raise TapeError(f"{source} changed while it was linked")
-
-
-def _link(source: str, target: str) -> None:
-    link_or_copy(Path(source), Path(target))
 
 
 def _cut_tape(tape: xr.DataTree, branch: RunFolder, states: MachineStates) -> None:

@@ -1,10 +1,13 @@
 """The answer to one plan: its runs are written, and compared with their parent."""
 
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import closing
 from copy import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
+
+import xarray as xr
 
 from workbench.config.capabilities import checkpoints_all_state
 from workbench.config.stored_keys import with_stored_keys
@@ -40,7 +43,14 @@ RECOMPUTED_PARENT = "recomputed-parent"
 """Folder, within the answer, of the parent as this device and today's rules compute it."""
 
 
-def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> WhatIf:
+class Answer(NamedTuple):
+    """A result, and the open tapes of its runs, which keep what the comparison has read of them."""
+
+    result: WhatIf
+    tapes: Sequence[xr.DataTree]
+
+
+def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], progress: MergeCallback) -> Answer:
     """Write the runs that answer a plan, and compare them with the parent.
 
     Parameters
@@ -59,14 +69,16 @@ def answer(plan: WhatIfPlan, out: Path, seeds: int, complete_runs: list[Path], p
         children = _Children(plan, program, complete_runs, progress)
         children.write(out, seeds)
     is_reproducible = not plan.parent.has_earlier_rules and not device_differences(plan.parent.tape)
-    if is_reproducible or not plan.is_changed:
-        return children.compare(seeds, recomputed_parent=None)
+    recomputed_parent = None
+    if plan.is_changed and not is_reproducible:
+        # Other rules, or another device's rounding, may move the loss by more than the change does.
+        recomputed_parent = out / RECOMPUTED_PARENT
+        control = choose_route(plan.without_changes())
+        with closing(open_changed_program(control)) as program:
+            _Children(control, program, complete_runs=[], progress=progress).write(recomputed_parent, seeds=1)
 
-    # Other rules, or another device's rounding, may move the loss by more than the change does.
-    control = choose_route(plan.without_changes())
-    with closing(open_changed_program(control)) as program:
-        _Children(control, program, complete_runs=[], progress=progress).write(out / RECOMPUTED_PARENT, seeds=1)
-    return children.compare(seeds, recomputed_parent=out / RECOMPUTED_PARENT)
+    tapes = [open_tape(path) for path in complete_runs]
+    return Answer(children.compare(tapes, seeds, recomputed_parent), tapes)
 
 
 class _Children:
@@ -173,8 +185,8 @@ class _Children:
             "seed": seed,
         }
 
-    def compare(self, seeds: int, recomputed_parent: Path | None) -> WhatIf:
-        """Return the result, with the figures and caveats of the written runs.
+    def compare(self, tapes: Sequence[xr.DataTree], seeds: int, recomputed_parent: Path | None) -> WhatIf:
+        """Return the result, with the figures and caveats of the written runs, whose ``tapes`` these are.
 
         They are compared with the recorded parent, or with the run in the folder ``recomputed_parent`` if there is one.
         ``seeds`` is the number of runs that was asked for.
@@ -182,7 +194,6 @@ class _Children:
         plan = self._plan
         parent = plan.parent
         fork = self._fork
-        tapes = [open_tape(path) for path in self._runs]
         baseline = parent.tape if recomputed_parent is None else open_tape(recomputed_parent)
         children = [read_figures(tape) for tape in tapes]
 

@@ -22,13 +22,12 @@ from workbench.faults.scenario import FaultPlanLike, build_faults
 from workbench.health.failure_warnings import FailureWarner
 from workbench.replay.environment import admit_parts, check_room_for
 from workbench.replay.stored_checkpoints import UnusableCheckpoint
-from workbench.replay.what_if.answer import answer
+from workbench.replay.what_if.answer import Answer, answer
 from workbench.replay.what_if.answer_folder import keep_only_complete_runs, remove_unfinished_runs
 from workbench.replay.what_if.parent import open_parent
 from workbench.replay.what_if.plan import NeedsSimulation, WhatIfPlan, WhatIfQuestion
 from workbench.replay.what_if.planner import Planner
 from workbench.replay.what_if.result import WhatIf
-from workbench.tape import open_tape
 from workbench.tape.run_files import describe_changed_parts
 from workbench.tape.run_folder import check_free, reserved_folder
 from workbench.utils.call_scope import call_scope
@@ -185,7 +184,7 @@ def what_if(
     with reserved_folder(out, "what-if") as folder, keep_only_complete_runs(folder) as complete_runs:
         existed = folder.exists()
 
-        def attempt(plan: WhatIfPlan) -> WhatIf:
+        def attempt(plan: WhatIfPlan) -> Answer:
             """Answer by one plan. If it turns out not to work, remove all that it wrote and raise again."""
             log_notes(logger, plan.check_idle_settings(), logging.WARNING)
             rounds = plan.changes.config.rounds
@@ -196,13 +195,13 @@ def what_if(
                 remove_unfinished_runs(folder, complete_runs, existed)
                 raise
 
-        result, passed_over = Planner(tape, path).try_plans(question, attempt)
+        (result, child_tapes), passed_over = Planner(tape, path).try_plans(question, attempt)
 
     notes = describe_changed_parts(tape.attrs, from_toml(tape.attrs["config"]), question.values)
     log_notes(logger, notes, logging.WARNING)
     warner = FailureWarner()
-    for child in result.runs:
-        warner.warn_of_tape(open_tape(child), child)
+    for child_tape, child in zip(child_tapes, result.runs, strict=True):
+        warner.warn_of_tape(child_tape, child)
     return replace(result, start=result.start._replace(passed_over=passed_over))
 
 
