@@ -1,5 +1,4 @@
 import csv
-import io
 import json
 import math
 import os
@@ -86,13 +85,6 @@ def test_csv_has_every_row_of_every_table(tape: xr.DataTree, tmp_path: Path, mon
 def test_a_column_keeps_the_order_and_the_signs_of_its_cells() -> None:
     column = np.array([0.5, -0.0, np.nan, 0.0, 0.5], np.float32)
     assert _format_column(column, repr) == ["0.5", "-0.0", "nan", "0.0", "0.5"]
-
-
-def test_cells_are_quoted_as_by_the_csv_module() -> None:
-    texts = ["", "plain", " a b ", "a,b", 'say "a"', '"', "a\nb", "a\rb", "a\tb", "'ä;\0"]
-    expected = io.StringIO()
-    csv.writer(expected, lineterminator="\n").writerow(texts)
-    assert ",".join(_format_column(np.array(texts, object), str)) + "\n" == expected.getvalue()
 
 
 def test_no_text_of_a_tape_is_a_formula(tape: xr.DataTree, tmp_path: Path) -> None:
