@@ -1,6 +1,9 @@
 """The small and the large inputs of `tests.benchmarks.bench_features`, and the least work that each of them takes."""
 
 import json
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +17,7 @@ from workbench.config import RunConfig, to_toml
 from workbench.testing.tiny import TINY, build_tiny_config
 from workbench.utils.call_scope import call_scope
 from workbench.virtual.jax_backend import JaxBackend
+from workbench.virtual.results import TrainingProgress
 from workbench.virtual.train import prepare_program
 from workbench.virtual.world import World
 
@@ -23,6 +27,7 @@ WIDE = {"layers": 6, "width": 512, "heads": 8, "kv_heads": 4, "mlp": 1536, "seq_
 """A decoder of 19M parameters."""
 SEEDS = {"small": 2, "large": 12}
 """Seeds of each of the two arms of a sweep."""
+ROUNDS_LEFT = 20
 SENTENCE = "the a syncer learner merges waits for its fragment of model and sends outer gradient after each step"
 WORDS = SENTENCE.split()
 
@@ -39,6 +44,35 @@ def write_config(path: Path, size: str) -> None:
 
 def write_run(path: Path, size: str) -> None:
     wb.train_virtual(configure(size), path, [KILL])
+
+
+def write_interrupted_run(path: Path, size: str) -> None:
+    """Train in virtual time, and press Ctrl-C about `ROUNDS_LEFT` merges before the end."""
+    config = configure(size)
+    is_interrupted = False
+
+    def interrupt_once(progress: TrainingProgress) -> None:
+        nonlocal is_interrupted
+        if progress.merges >= config.rounds - ROUNDS_LEFT and not is_interrupted:
+            is_interrupted = True
+            signal.raise_signal(signal.SIGINT)
+
+    with suppress(KeyboardInterrupt):
+        wb.train_virtual(config, path, progress=interrupt_once)
+
+
+@contextmanager
+def train_slowly(path: Path, rounds: int) -> Iterator[wb.Run]:
+    """Yield a small run of real processes after 10 merges, of which it makes five a second; stop it afterwards."""
+    with wb.launch(configure("small", rounds=rounds).set(machine={"min_step_s": 0.1}), path) as run:
+        run.wait(rounds=10)
+        yield run
+
+
+def write_stopped_run(path: Path, size: str) -> None:
+    """Stop a run of real processes about `ROUNDS_LEFT` merges before its end."""
+    with train_slowly(path, rounds=10 + ROUNDS_LEFT) as run:
+        run.stop()
 
 
 def write_long_tape(path: Path, size: str) -> None:

@@ -52,6 +52,10 @@ class Feature(NamedTuple):
         Name of the dashboard's page that shows the input.
     least_work
         The yardstick. A command may also take the time to import its ``libraries``.
+    learner_command
+        For a ``command`` that starts a syncer, that of each learner, with ``{address}`` and ``{learner}``.
+    is_live
+        Whether the input is a run that is training, which all such features share.
     """
 
     write_input: Callable[[Path, str], None] | None = None
@@ -62,10 +66,22 @@ class Feature(NamedTuple):
     libraries: str = TABLES
     suffix: str = ""
     sizes: tuple[str, ...] = inputs.SIZES
+    learner_command: str | None = None
+    is_live: bool = False
 
 
 def _train(case: Case) -> None:
     inputs.train_alone(case.config)
+
+
+def _train_rest(case: Case) -> None:
+    inputs.train_alone(inputs.configure(case.size, rounds=inputs.ROUNDS_LEFT))
+
+
+def _resume_real(case: Case) -> None:
+    run = wb.resume(case.copy())
+    assert isinstance(run, wb.Run)
+    run.wait()
 
 
 def _train_runs(count: int) -> None:
@@ -105,6 +121,12 @@ def _export(format: str, write_input: Callable[[Path, str], None], least_work: C
     )
 
 
+def _control(act: Callable[[wb.Run], object], command: str) -> Feature:
+    return Feature(
+        python=lambda case: act(wb.attach(case.path)), command=command, libraries="zmq", sizes=SMALL, is_live=True
+    )
+
+
 SMALL = ("small",)
 CHIPS = {"small": 16_384, "large": 2_400_000}
 
@@ -131,6 +153,30 @@ FEATURES = {
         suffix=".toml",
         sizes=SMALL,
     ),
+    "standalone": Feature(
+        inputs.write_config,
+        command="syncer --listen tcp://127.0.0.1:0 --config {path} --out {out}",
+        learner_command="learner --connect {address} --learner {learner} --config {path}",
+        least_work=_train,
+        libraries=TRAINING,
+        suffix=".toml",
+        sizes=SMALL,
+    ),
+    "resume": Feature(
+        inputs.write_stopped_run, _resume_real, "resume {copy}", least_work=_train_rest, libraries=TRAINING, sizes=SMALL
+    ),
+    "resume_virtual": Feature(
+        inputs.write_interrupted_run,
+        python=lambda case: wb.resume(case.copy()),
+        command="resume {copy}",
+        least_work=_train_rest,
+        libraries=TRAINING,
+    ),
+    "live": Feature(page="live", least_work=_read, sizes=SMALL, is_live=True),
+    "control": _control(lambda run: run.status(), "control {path} status"),
+    "control_set": _control(lambda run: run.set(merge="mean"), "control {path} set merge=rda"),
+    "control_fault": _control(lambda run: run.slow(1), "control {path} slow 2"),
+    "checkpoint": _control(lambda run: run.checkpoint(), "checkpoint {path}"),
     "gossip": Feature(
         python=lambda case: wb.train_virtual(inputs.configure(case.size, method="noloco", rounds=40), case.out),
         least_work=lambda case: inputs.train_alone(inputs.configure(case.size, method="noloco", rounds=40)),
