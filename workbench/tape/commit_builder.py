@@ -1,6 +1,8 @@
 """The next commit of a tape: tables that continue the last one, and the keys that the journal's new records change."""
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -175,11 +177,37 @@ def add_uncommitted(store: Any, folder: RunFolder) -> Any:
 
     builder = CommitBuilder(folder, read_header(folder.journal), lambda: store)
     builder.load()
-    try:
+    with _naming_bad_values(builder):
         for contents in builder.read_new_slices(journal_bytes):
             builder.add(contents)
-        metadata, chunks = builder.encode()
-        return OverlaidStore(store, dict([*metadata, *chunks]))
+        return OverlaidStore(store, dict(chain(*builder.encode())))
+
+
+def build_in_memory(folder: RunFolder, is_complete: bool = False) -> OverlaidStore:
+    """Return a store of all that the journal holds, marked as closed if it ``is_complete``. The folder is only read."""
+    values: dict[str, bytes] = {}
+    store = OverlaidStore(committed=None, values=values)
+    builder = CommitBuilder(folder, read_header(folder.journal), lambda: store)
+    builder.start_empty()
+    with reading(folder.journal):
+        journal_bytes = folder.journal.stat().st_size
+
+    with _naming_bad_values(builder):
+        for contents in builder.read_new_slices(journal_bytes):
+            builder.add(contents)
+            if builder.offset < journal_bytes:  # of a long journal, only one slice is uncompressed at a time
+                values.update(chain(*builder.encode()))
+                builder.mark_committed()
+        if is_complete:
+            builder.mark_closed()
+        values.update(chain(*builder.encode()))
+    return store
+
+
+@contextmanager
+def _naming_bad_values(builder: CommitBuilder) -> Iterator[None]:
+    try:
+        yield
     except Exception as error:
         if bad_value := builder.describe_bad_value(error):
             raise bad_value from error

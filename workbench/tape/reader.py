@@ -12,7 +12,7 @@ from xarray.core import indexing
 
 from workbench.config import registry
 from workbench.tape.accessor import Tape
-from workbench.tape.commit_builder import PLACE, add_uncommitted
+from workbench.tape.commit_builder import PLACE, add_uncommitted, build_in_memory
 from workbench.tape.coordinates import with_coordinates
 from workbench.tape.errors import StorageFull, TapeError, damaged, reading
 from workbench.tape.journal.file import read_header
@@ -116,13 +116,19 @@ def open_tape(path: PathArgument) -> Tape:
             tree.attrs["config"] = with_place_of(folder, tree.attrs["config"])
     else:
         inner = folder.tape if folder.tape.is_dir() else path
-        tree = _tree(store.open_repository(inner), inner)
+        tree = _tree(_read_newest(store.open_repository(inner), inner), inner)
         _add_evaluations(tree, path)
     source = path.resolve()
     is_inside_run = source.name == folder.tape.name and store.is_repository(path)
     tree.encoding["source"] = str(source.parent if is_inside_run else source)
     warn_of_newer_release(tree.attrs, tree.encoding["source"])
     return cast(Tape, tree)
+
+
+def open_journal(path: Path) -> Tape:
+    """Return the closed tape of a run that has ended, built in memory from its journal. No tape is stored."""
+    folder = RunFolder(path)
+    return cast(Tape, _with_torn_bytes(_tree(build_in_memory(folder, is_complete=True), path), folder))
 
 
 def _open_run(folder: RunFolder) -> xr.DataTree:
@@ -159,7 +165,8 @@ def _opened(folder: RunFolder) -> xr.DataTree:
         except StorageFull:
             return _in_memory(folder)
         repository = store.open_repository(folder.tape)
-    return _with_torn_bytes(_tree(repository, folder.tape, written, folder if is_running else None), folder, is_running)
+    zarr_store = _read_newest(repository, folder.tape, folder if is_running else None)
+    return _with_torn_bytes(_tree(zarr_store, folder.tape, written), folder, is_running)
 
 
 def _with_torn_bytes(tree: xr.DataTree, folder: RunFolder, written: bool = False) -> xr.DataTree:
@@ -214,25 +221,18 @@ def _complete(folder: RunFolder) -> None:
 
 def _in_memory(folder: RunFolder, written: bool = False) -> xr.DataTree:
     """Open a tape that is built in memory, if its folder cannot be written, or belongs to a recorder."""
-    return _with_torn_bytes(_tree(_record_in_memory(folder), folder.path), folder, written)
+    return _with_torn_bytes(_tree(build_in_memory(folder), folder.path), folder, written)
 
 
-def _record_in_memory(folder: RunFolder) -> Any:
-    """Return a repository in memory that holds the whole journal."""
-    recorder = Recorder(folder, in_memory=True)
-    recorder.drain()
-    return recorder.repository
-
-
-def _read_newest(repository: Any, running: RunFolder | None) -> Any:
+def _read_newest(repository: Any, path: Path, running: RunFolder | None = None) -> Any:
     """Return the store of the newest commit, with the later records of a run that is ``running``."""
-    zarr_store = store.read_store(repository)
-    return zarr_store if running is None else add_uncommitted(zarr_store, running)
-
-
-def _tree(repository: Any, path: Path, written: bool = False, running: RunFolder | None = None) -> xr.DataTree:
     with reading(path):
-        zarr_store = _read_newest(repository, running)
+        zarr_store = store.read_store(repository)
+        return zarr_store if running is None else add_uncommitted(zarr_store, running)
+
+
+def _tree(zarr_store: Any, path: Path, written: bool = False) -> xr.DataTree:
+    with reading(path):
         tables = list(dict.fromkeys(group.where for group in GROUPS.values()))
         attrs, *titles = read_group_attributes(zarr_store, ["", *tables])
         place = attrs.pop(PLACE, {})  # it says nothing about the run
@@ -333,11 +333,11 @@ def read_summary(path: Path) -> TapeSummary:
     """Return the state of a tape, given its run folder or its own folder."""
     folder = RunFolder(path)
     inner = folder.tape if folder.tape.is_dir() else path
-    is_from_journal = _is_summarised_from_journal(folder)
-    repository = _record_in_memory(folder) if is_from_journal else store.open_repository(inner)
-    is_running = not is_from_journal and held(folder.journal_lock)
+    if _is_summarised_from_journal(folder):
+        zarr_store = build_in_memory(folder)
+    else:
+        zarr_store = _read_newest(store.open_repository(inner), inner, folder if held(folder.journal_lock) else None)
     with reading(inner):
-        zarr_store = _read_newest(repository, folder if is_running else None)
         attrs = check_root(read_root_group(zarr_store), inner)
         paths = ("evals/loss", "evals/tokens", "contributions/weight")
         columns = open_columns(zarr_store, attrs["rows"], inner, ["evals", "contributions"], only=paths)

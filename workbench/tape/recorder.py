@@ -57,8 +57,6 @@ class Recorder:
     ----------
     run_folder
         A run folder with a journal.
-    in_memory
-        Build the tape in memory instead, from the journal's beginning. The folder is only read.
     steps
         The number of steps that a new tape will get, if known. Its largest tables then have their final chunk size
         from the start.
@@ -69,9 +67,7 @@ class Recorder:
     repository: Any
     """The tape's repository; None while a lazy recorder has not made one."""
 
-    def __init__(
-        self, run_folder: str | Path | RunFolder, *, in_memory: bool = False, steps: int = 0, lazy: bool = False
-    ) -> None:
+    def __init__(self, run_folder: str | Path | RunFolder, *, steps: int = 0, lazy: bool = False) -> None:
         if not isinstance(run_folder, RunFolder):
             run_folder = open_run_folder(run_folder)
         self.folder = run_folder
@@ -84,19 +80,12 @@ class Recorder:
         # Before the lock, whose file would change a folder that turns out to hold no run.
         self.header = read_header(self.folder.journal)
 
-        self._lock: FileLock | None = None
-        if not in_memory:
-            self._lock = FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
+        self._lock: FileLock | None = FileLock(self.folder.tape_lock, f"the tape of {self.folder.path}")
         try:
             self._builder = CommitBuilder(self.folder, self.header, lambda: repository.read_store(self.repository))
-            if in_memory:
-                self.repository = repository.create(path=None)
-                self._builder.start_empty(self._expected_steps)
+            self._load_newest_commit()
+            if self.repository is None and not lazy:
                 self._commit("new tape")
-            else:
-                self._load_newest_commit()
-                if self.repository is None and not lazy:
-                    self._commit("new tape")
         except BaseException:
             self.release()
             raise

@@ -27,7 +27,7 @@ _PROTOTYPE = BufferPrototype(buffer=_OptionalBuffer, nd_buffer=cpu.NDBuffer)
 class OverlaidStore(NamedTuple):
     """The store of a commit, and values in memory that replace some of its keys or add to them."""
 
-    committed: Any
+    committed: Any  # None if all values are in memory
     values: Mapping[str, bytes]
 
 
@@ -37,8 +37,8 @@ def fetch_keys(store: Any, keys: Sequence[str]) -> list[bytes | None]:
         stored_keys = [key for key in keys if key not in store.values]
         stored = dict(zip(stored_keys, fetch_keys(store.committed, stored_keys), strict=True))
         return [stored[key] if key in stored else store.values[key] for key in keys]
-    if not keys:
-        return []
+    if store is None or not keys:
+        return [None] * len(keys)
     return sync(_fetch_keys(store, keys))
 
 
@@ -57,6 +57,8 @@ async def _fetch_keys(store: Any, keys: Sequence[str]) -> list[bytes | None]:
 
 def list_chunk_numbers(store: Any, path: str) -> set[int]:
     """Return the numbers along the rows of the chunks that a store has of the array at ``path``."""
+    if store is None:
+        return set()
     if not isinstance(store, OverlaidStore):
         return sync(_list_chunk_numbers(store, path))
     prefix = f"{path}/c/"

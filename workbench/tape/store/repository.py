@@ -64,12 +64,12 @@ def _import_icechunk() -> Any:
     return icechunk
 
 
-def create(path: Path | None) -> Any:
-    """Create an empty repository in a folder, or with None in memory."""
+def create(path: Path) -> Any:
+    """Create an empty repository in a folder."""
     icechunk = _import_icechunk()
     check_fork()
-    with translate_write_errors(path or "memory"):
-        storage = icechunk.in_memory_storage() if path is None else icechunk.local_filesystem_storage(str(path))
+    with translate_write_errors(path):
+        storage = icechunk.local_filesystem_storage(str(path))
         return icechunk.Repository.create(storage, spec_version=1)  # the tape's stored format
 
 
