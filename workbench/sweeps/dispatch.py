@@ -13,6 +13,7 @@ from workbench.config.length import RunLength
 from workbench.config.registry import read_part
 from workbench.errors import ConfigError
 from workbench.host.worker_pool import WorkerDied
+from workbench.sweeps.duration import end_within_imports
 from workbench.sweeps.on_ray import arrays_for, train_on_node, unpack_run
 from workbench.sweeps.progress import SweepProgress
 from workbench.sweeps.run_result import SweepRunResult
@@ -115,7 +116,9 @@ def train_runs(
                 arrays = arrays_for(cells)
                 tasks = {order: task._replace(arguments=(order, arrays[order])) for order, task in tasks.items()}
                 return run_tasks(tasks, None, keep, poll)
-            _place(workers, list(workloads.values()), len(tasks))
+            # A small batch ends no worker, since the next one may be large again.
+            worker_count = max(_count_useful_workers(cells, workloads.values()), workers.placement.workers)
+            _place(workers, list(workloads.values()), worker_count)
             interrupted = run_tasks(tasks, workers, keep, poll)
             if interrupted or not crashed or workers.runs_per_group == 1:
                 return interrupted
@@ -144,6 +147,17 @@ def _describe_trial(config: RunConfig) -> Hashable:
     optimizer = (part.name, part.digest, choices, inner.optimizer_tree)
     accumulates = inner.gradient_accumulation_steps > 1 or bool(config.global_batch)
     return config.model, config.data, optimizer, accumulates, inner.payload, bool(config.eval_every)
+
+
+def _count_useful_workers(cells: Mapping[RunSpec, SweepCell], workloads: Iterable[Workload]) -> int:
+    """Return a worker for each run, unless the one that has checked them would be done before another has started."""
+    configs = [cell.config for cell in cells.values()]
+    has_custom_code = any(order.sources for order in cells)
+    has_accelerators = any(workload.devices for workload in workloads)
+    has_several_models = len(set(map(_describe_trial, configs))) > 1  # each may have to be compiled
+    if has_custom_code or has_accelerators or has_several_models:  # the estimate knows nothing of these
+        return len(cells)
+    return 1 if end_within_imports(configs) else len(cells)
 
 
 def _place(workers: SweepWorkers, workloads: list[Workload], tasks: int) -> None:

@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 
 import numpy as np
@@ -19,6 +19,9 @@ from workbench.utils.formatting import about, plural
 
 START_S = 10.0
 """Imports and compilation in a new process [s]."""
+IMPORTS_S = START_S / 2
+RUN_S = 0.2
+"""Time of a sweep's run beside its steps: its folder, its tape and its result [s]."""
 STEP_S = 0.004
 """Time of a learner's step beside its arithmetic: dispatch, protocol and tape [s]."""
 EFFICIENCY = 0.45
@@ -65,6 +68,19 @@ def cpu_seconds(config: RunConfig, flops: float, counter: TokenCounter | None = 
     # 6 FLOPs for each parameter and trained token, 2 for an evaluated one.
     work = parameters_of(config.model) * (6 * steps * step_tokens(config) + 2 * evaluations * validation_tokens)
     return work / (EFFICIENCY * flops) + STEP_S * steps * config.learners
+
+
+def end_within_imports(configs: Iterable[RunConfig]) -> bool:
+    """Return whether one worker would have trained all these runs before a new one has imported its libraries."""
+    total_s = 0.0
+    for config in configs:
+        run_s = cpu_seconds(config, core_flops())
+        if run_s is None:
+            return False
+        total_s += RUN_S + run_s
+        if total_s > IMPORTS_S:
+            return False
+    return True
 
 
 def duration_s(

@@ -228,6 +228,8 @@ class SweepPlan(NamedTuple):
 
     def _find_replaced_cells(self, out: Path) -> list[SweepCell]:
         """Return the runs that an earlier release has stored in ``out`` for this sweep, if it planned other ones."""
+        if not out.exists():
+            return []
         cells = []
         tuned_otherwise = [self] if self.searches else []  # an earlier search has chosen other values
         for earlier in [*tuned_otherwise, *self._list_earlier_plans()]:

@@ -108,7 +108,7 @@ def train_all(
     is_interrupted : bool
         Whether Ctrl-C ended the training.
     """
-    run_specs = specify_runs(cells, out, on)
+    run_specs = {cell: spec._replace(keeps_tape=keeps_tapes) for cell, spec in specify_runs(cells, out, on).items()}
     cell_by_spec = {run_spec: cell for cell, run_spec in run_specs.items()}
     results: dict[RunSpec, SweepRunResult] = {}
     starts = SharedStarts()

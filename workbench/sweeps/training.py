@@ -69,6 +69,7 @@ from workbench.sweeps.run_result import SweepRunResult
 from workbench.sweeps.step_sizes import StepSize, count_step_sizes
 from workbench.tape.errors import StorageFull
 from workbench.tape.journal.file import read_header
+from workbench.tape.reader import open_journal
 from workbench.tape.run_folder import RunFolder, being_written
 from workbench.tape.validity import CONFIG, DATA, changed_inputs
 from workbench.training.batches.token_counts import TokenCounter, counting_tokens, estimate_seconds, has_nominal_tokens
@@ -389,6 +390,7 @@ class RunSpec(NamedTuple):
     conditions: Conditions = NO_CONDITIONS
     array_folders: tuple[str, ...] = ()
     eval_every: int | None = None  # as in `SweepCell`
+    keeps_tape: bool = True
 
     @property
     def inputs(self) -> dict[str, str]:
@@ -474,11 +476,14 @@ def _collect_last_run() -> None:
         gc.freeze()  # JAX's traces stay, and to search them would be a twenty-fifth of each short run
 
 
-def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
-    """Prepare a worker process for a run; return its configuration, and the sources of its custom parts."""
+def _prepare_worker() -> None:
     keep_compiled()
     if PLACED in os.environ:  # any other process may be the caller's
         _freeze_libraries()
+
+
+def _load(order: RunSpec) -> tuple[RunConfig, list[str]]:
+    """Return the configuration of a run, and the sources of its custom parts."""
     registry.trust(dict(order.sources))
     registry.look_in(order.array_folders)
     sources = registry.sources_in(order.toml)
@@ -497,6 +502,7 @@ def check_run(
 
     `ConfigError` if the run would be refused at its start, or lacks a needed loss.
     """
+    _prepare_worker()
     from workbench.training.script.placeholder_trials import check_placeholders
     from workbench.virtual.step_traces import read_trace
     from workbench.virtual.train import prepare_program
@@ -548,6 +554,7 @@ def train(order: RunSpec) -> SweepRunResult:
     _collect_last_run()
     folder = Path(order.folder)
     clear(folder)
+    _prepare_worker()
     config, sources = _load(order)
     data = {DATA: data_digest(config)} if opens_corpus(config) else {}  # it may have changed since the sweep began
     with recording(UserFiles(sources, cwd=config.script.cwd, key_variables=key_variables(config.script))) as inputs:
@@ -578,8 +585,9 @@ def _trained(order: RunSpec, config: RunConfig) -> SweepRunResult:
             began,
             autosaves=False,
             logs_idle=False,
+            keeps_tape=order.keeps_tape,
         )
-        record = record_of(run.tape)
+        record = record_of(run.tape if order.keeps_tape else open_journal(folder))
         write_versioned(folder / RECORD, to_keep(record, folder))
         result = result_from(record)
     except RunFailed as failure:

@@ -92,7 +92,10 @@ def run_world(
         raise
     finally:
         write_tracebacks(writer.folder.path, writer.monitor.failures.part_errors)
-    writer.close()
+    if writer.keeps_tape or world.finished not in (*budget.REACHED, DIVERGED):
+        writer.close()
+    else:
+        writer.release()
 
     run = TrainedRun(
         path=writer.folder.path,

@@ -116,6 +116,8 @@ class TapeWriter:
         Header of the journal.
     sound_bytes : int
         Length of the start of an existing journal that is known to be intact [bytes].
+    keeps_tape : bool
+        If false, no tape is written before `close`.
 
     Attributes
     ----------
@@ -125,8 +127,11 @@ class TapeWriter:
         Frees space if the disk is full, and returns whether it did. By default it frees nothing.
     """
 
-    def __init__(self, folder: RunFolder, header: dict[str, Any], sound_bytes: int = 0) -> None:
+    def __init__(
+        self, folder: RunFolder, header: dict[str, Any], sound_bytes: int = 0, keeps_tape: bool = True
+    ) -> None:
         self.folder = folder
+        self.keeps_tape = keeps_tape
         with ExitStack() as on_error:  # a lock that stayed would refuse the next resume in this process
             self.journal = JournalWriter(folder.journal, header, sound_bytes=sound_bytes)
             on_error.callback(self.journal.close)
@@ -153,7 +158,8 @@ class TapeWriter:
             return
 
         self._last_update_s = now_s
-        self._retry_on_full_disk(self.recorder.drain)
+        if self.keeps_tape:
+            self._retry_on_full_disk(self.recorder.drain)
         self.tensorboard.follow()
 
     def close(self, complete: bool = True) -> None:
@@ -168,7 +174,7 @@ class TapeWriter:
             self.recorder.release()
 
     def release(self) -> None:
-        """Release the locks after an error, without updating the tape. The journal keeps all that was written."""
+        """Release the locks without updating the tape. The journal keeps all that was written."""
         self.journal.close()
         self.tensorboard.close()
         self.recorder.release()

@@ -347,6 +347,7 @@ def train_program(
     autosaves: bool = True,
     logs_idle: bool = True,
     observer: Observer | None = None,
+    keeps_tape: bool = True,
 ) -> TrainedRun:
     """Create a run's folder, and train a program there in virtual time. Raises as `train_virtual` does.
 
@@ -368,6 +369,8 @@ def train_program(
         Whether to log the settings that have no effect. A sweep does that once for all its runs.
     observer : Observer, optional
         Sees every event of the run.
+    keeps_tape : bool
+        If false, a run that reaches its end or diverges leaves only its journal, as for a trial of tuning.
     """
     config = program.config
     plan = plan_run(config, clock="virtual", faults=faults)
@@ -386,7 +389,7 @@ def train_program(
     program.train_in(folder.path)  # only tells the program its folder
 
     backend = JaxBackend(config, program, folder.checkpoints, folder.slots)
-    writer = TapeWriter(folder, header)
+    writer = TapeWriter(folder, header, keeps_tape=keeps_tape)
     build_world = partial(
         build_training_world, backend, writer, header, faults=number_faults(plan.faults), observer=observer
     )
