@@ -28,7 +28,7 @@ from docs.make.pictures import served
 from tests.benchmarks import feature_inputs
 from tests.benchmarks.bench_pages import open_folder_and_browser
 from tests.benchmarks.bench_syncer_memory import address_of
-from tests.benchmarks.feature_table import CHIPS, FEATURES, Case, Feature
+from tests.benchmarks.feature_table import CHIPS, FEATURES, WORK_WITHOUT_INPUT, Case, Feature
 from tests.benchmarks.rows import Row, at_most, figure, print_rows
 from tests.engine.real_runs import until
 
@@ -122,10 +122,18 @@ def find_input(feature: Feature, size: str, folder: Path) -> Path:
     return path
 
 
-@cache
 def measure_work_s(least_work: Callable[[Case], object] | None, size: str, path: Path) -> float:
-    """Return the CPU time of a yardstick, which features with the same input share [s]."""
-    return 0.0 if least_work is None else measure_cpu_s(partial(least_work, Case(size, path, out=path)))
+    """Return the CPU time of a yardstick [s]. Features with the same work share one measurement."""
+    if least_work is None:
+        return 0.0
+    if least_work in WORK_WITHOUT_INPUT:
+        path = Path()
+    return _measure_once_s(least_work, Case(size, path, out=path))
+
+
+@cache
+def _measure_once_s(least_work: Callable[[Case], object], case: Case) -> float:
+    return measure_own_cpu_s(partial(least_work, case))
 
 
 def time_roles(name: str, case: Case, work_s: float) -> Iterator[Timing]:

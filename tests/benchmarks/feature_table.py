@@ -127,6 +127,7 @@ def _control(act: Callable[[wb.Run], object], command: str) -> Feature:
     )
 
 
+WORK_WITHOUT_INPUT = (_train, _train_rest)
 SMALL = ("small",)
 CHIPS = {"small": 16_384, "large": 2_400_000}
 
