@@ -21,7 +21,7 @@ The connection to the run
     - ``session``: answers the run's orders. Read it after ``learner``.
     - ``wire`` and ``message_heads``: the messages, and the keys of their heads.
     - ``plan`` and ``progress``: what a copy is told in advance, and its place in the loop.
-    - ``background_transfer``: copies from an accelerator during a step.
+    - ``background_transfer`` and ``copying``: copies from an accelerator during a step, and on the host between two.
     - ``codes`` and ``script_warnings``: the codes of refusals and warnings, and the file of a copy's warnings.
     - ``preemption`` and ``trackers``: signals to a copy, and the end of its files and experiment trackers.
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from workbench_loop.copying import copy_arrays
 from workbench_loop.state import (
     ALL_ROWS,
     FlatState,
@@ -69,7 +70,7 @@ class NumpyState(ScriptState):
 
     def write_tensor(self, name: str, rows: Any, values: np.ndarray) -> None:
         self._params[name] = _make_writable(self._params[name])
-        self._params[name][rows] = values
+        copy_arrays([self._params[name][rows]], [values])
 
     def get_opt_state(self) -> FlatState:
         entries = self._opt_state or {}

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from workbench_loop.copying import copy_arrays
 from workbench_loop.state import ALL_ROWS, LoopRefusal, opt_state_refusal
 
 WRAPPER_ATTRIBUTES = ("_orig_mod", "_checkpoint_wrapped_module")
@@ -134,7 +135,7 @@ def copy_into(tensor: Any, rows: Any, values: np.ndarray) -> None:
         full[rows].copy_(_view_as_tensor(values))
         tensor.detach().to_local().copy_(shard_like(tensor, full).to_local())
     elif tensor.device.type == "cpu" and tensor.dtype == torch.float32:
-        tensor.detach().numpy()[rows] = values
+        copy_arrays([tensor.detach().numpy()[rows]], [values])
     else:
         tensor.detach()[rows].copy_(_view_as_tensor(values))
 

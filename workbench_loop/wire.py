@@ -48,6 +48,7 @@ from typing import Any, Dict, NamedTuple
 
 import numpy as np
 
+from workbench_loop.copying import copy_arrays
 from workbench_loop.message_heads import MessageHead
 from workbench_loop.plan import ceil_div
 from workbench_loop.state import Leaves
@@ -165,8 +166,7 @@ class ScriptChannel:
             layout, nbytes = lay_out_arrays(arrays)
             slot = head.get("slot", 0)
             self._make_room(nbytes, slot)
-            for values, view in zip(arrays, view_arrays(self._outgoing.get(slot), layout)):
-                np.copyto(view, values)
+            copy_arrays(view_arrays(self._outgoing.get(slot), layout), arrays)
         self._send_envelope({"head": head, "names": list(params), "places": layout}, slot)
 
     def _locate_in_staged(self, arrays: Leaves) -> list[Any] | None:

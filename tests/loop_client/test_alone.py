@@ -94,6 +94,6 @@ def test_the_client_is_alone_on_its_path_and_needs_only_numpy():
         modules = [node.module for node in from_imports if {alias.name for alias in node.names} - THREAD_QUERIES]
         modules += [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]
         packages = {module.partition(".")[0] for module in modules}
-        if path.stem == "background_transfer":  # its thread runs only beside an accelerator
+        if path.stem in ("background_transfer", "copying"):  # a thread only beside an accelerator, or within one call
             packages.remove("concurrent")
         assert packages - allowed <= FRAMEWORKS.get(path.stem.partition("_")[0], set()), path.name

@@ -2,12 +2,14 @@ import os
 import socket
 import struct
 import sys
+import threading
 
 import numpy as np
 import pytest
 
 from tests.loop_client.fake_run import assert_same_arrays
 from workbench_loop import wire
+from workbench_loop.copying import THREADED_FROM_BYTES
 
 
 @pytest.fixture
@@ -31,6 +33,17 @@ def test_arrays_of_any_shape_and_order_arrive(channels, monkeypatch, has_memfd):
         assert message.head == {"kind": "step", "n": rows}
         assert_same_arrays(message.params, params)
         assert_same_arrays(message.opt_state, opt_state)
+
+
+def test_large_arrays_arrive_and_leave_no_thread(channels):
+    sender, receiver = channels
+    threads = threading.enumerate()
+    large = np.arange(1025 * 2049, dtype="f4").reshape(1025, 2049)
+    assert large.nbytes >= THREADED_FROM_BYTES
+    params = {"w": large.T, "row": large[:1], "scalar": np.array(2, "f4"), "empty": np.empty((0, 2), "f4")}
+    sender.send({"kind": "step"}, params)
+    assert_same_arrays(receiver.receive().params, params)
+    assert threading.enumerate() == threads
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's /proc")
