@@ -69,12 +69,9 @@ def test_icechunk_is_asked_only_for_chunks_that_were_never_written(folder, monke
     assert asked == ["column/c/45"]
 
 
-def test_chunks_of_a_repository_in_memory_need_no_files(folder, tmp_path):
-    [array] = fetch_keys(open_store(folder), ["column/zarr.json"])
-    in_memory = repository.create(None)
-    metadata = [("zarr.json", encode_group_metadata({})), ("column/zarr.json", array)]
-    repository.commit(in_memory, metadata, CHUNKS.items(), "chunks")
-    assert ChunkFiles(tmp_path).fetch(repository.read_store(in_memory), list(CHUNKS)) == list(CHUNKS.values())
+def test_chunks_of_a_tape_in_memory_need_no_files(tmp_path):
+    store = OverlaidStore(committed=None, values=CHUNKS)
+    assert ChunkFiles(tmp_path).fetch(store, [*CHUNKS, "column/c/45"]) == [*CHUNKS.values(), None]
 
 
 def test_a_tape_is_read_in_batches(closed, single_requests):

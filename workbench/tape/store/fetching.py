@@ -70,7 +70,7 @@ class ChunkFiles:
 
     Icechunk takes ten times as long to hand a chunk over as its file takes to read, and reports pass over the same few
     columns again and again. So it is only asked where the chunks of an array lie, once, and for those that are not
-    there: it tells a chunk that was never written from a damaged one, and has the chunks of a repository in memory.
+    there: it tells a chunk that was never written from a damaged one.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -88,6 +88,8 @@ class ChunkFiles:
         """Return a chunk, or None to leave it to Icechunk."""
         if isinstance(store, OverlaidStore):
             return store.values[key] if key in store.values else self._read(store.committed, key)
+        if store is None:
+            return None
         array = key.rpartition("/c/")[0]
         if array not in self._places_by_array:
             self._places_by_array[array] = sync(_locate_chunks(store, array))
