@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import numpy as np
 
 THREADED_FROM_BYTES = 8 << 20
-"""Size from which a second thread saves more than its start costs."""
+"""Size from which a copy gets a second thread, whose start would be a noticeable part of a small one."""
 
 
 def copy_arrays(targets: Sequence[np.ndarray], sources: Sequence[np.ndarray]) -> None:
