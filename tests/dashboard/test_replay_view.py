@@ -152,9 +152,7 @@ def test_a_long_run_has_its_timeline_before_all_steps_and_details_are_read(recor
 
 
 @pytest.mark.parametrize("is_simulated", [False, True])
-def test_workers_are_warmed_up_only_for_a_tape_with_weights(recording, monkeypatch, is_simulated):
-    view = open_view(recording, "")
-    monkeypatch.setattr(view.session.site.effects, "warm_up", warm_up := Mock())
+def test_questions_are_offered_only_for_a_tape_with_weights(recording, monkeypatch, is_simulated):
     monkeypatch.setitem(recording.tape.attrs, SIMULATED, is_simulated)
-    view.timeline.on_message({"offered": "kill:3:1"})
-    assert warm_up.called != is_simulated
+    view = open_view(recording, "")
+    assert view.timeline.can_ask != is_simulated

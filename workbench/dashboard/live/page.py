@@ -34,13 +34,12 @@ from workbench.dashboard.live.watcher import RunWatcher
 from workbench.dashboard.session import Session
 from workbench.dashboard.urls import REPLAY, START
 from workbench.errors import ConfigError
-from workbench.supervisor.status import RunStatus
 from workbench.tape.notes import read_note
 from workbench.tape.run_folder import RunFolder, never_began
 from workbench.views.markup import html
 from workbench.views.page_parts import KeyFigure, StateTone, heading_html
 from workbench.views.run_heading import build_heading
-from workbench.views.status import Alert, LearnerCell, count_remaining_learners, ended_cell, live_cell, name_state
+from workbench.views.status import Alert, LearnerCell, ended_cell, live_cell, name_state
 
 MOVES = (
     ("previous merge", "←", "previous"),
@@ -178,8 +177,6 @@ class LiveView:
         self.browser.on_message = self._on_message
         self._browser_notifies: bool | None = None  # None until the browser has said so
         self._announced_subjects: list[tuple[str, int]] = []
-        self._described_setup: tuple[dict[str, Any], int] | None = None  # live settings, and number of learners
-        self._setup_text = ""
 
         self.timer: Timer | None = None
         self._is_tick_requested = False
@@ -467,21 +464,12 @@ class LiveView:
         cards = ""
         if watcher.is_running:
             cards = vitals.status_cards(watcher.status, recent)
-        setup = self._describe_setup(watcher.status)
+        setup = vitals.describe_setup(watcher.config, watcher.first_settings, watcher.settings, watcher.status)
         staleness = vitals.recent_staleness_html(watcher.history.summarize_staleness(clock_s))
         self._status_pane.object = html(
             t'{cards}<div class="boxed">{vitals.learners_html(cells)}<p class="quiet small">{setup}</p>'
             t"{staleness}</div>"
         )
-
-    def _describe_setup(self, status: RunStatus) -> str:
-        """Return the line about the setup. It takes a fifth of a tick, so it is worded anew only after a change."""
-        watcher = self.watcher
-        in_force = (dict(watcher.settings), count_remaining_learners(status["learners"]))
-        if in_force != self._described_setup:
-            self._described_setup = in_force
-            self._setup_text = vitals.describe_setup(watcher.config, watcher.first_settings, watcher.settings, status)
-        return self._setup_text
 
     def _export_html(self) -> str:
         if self.session.embedded:

@@ -354,10 +354,15 @@ def describe_setup(
     if learners != config.learners:
         changed["learners"] = learners
 
-    setup = ", ".join(filter(None, (preset_words(config, leave_out=changed), f"seed {config.seed}")))
+    setup = _describe_start(config, leave_out=frozenset(changed))
     if not changed:
         return setup
     return f"{setup}; changed since the start: {describe_settings(changed)}"
+
+
+@lru_cache(maxsize=8)  # each update of the page would build the preset's configuration again
+def _describe_start(config: RunConfig, leave_out: frozenset[str]) -> str:
+    return ", ".join(filter(None, (preset_words(config, leave_out), f"seed {config.seed}")))
 
 
 def learners_html(cells: Sequence[LearnerCell]) -> str:

@@ -166,7 +166,8 @@ class ReplayView:
         self.browser = Browser(places=EXAMPLE, image_name=name, share_token=session.share_token)
         self.browser.on_message = self._on_message
         self.browser.commands = commands(recording)
-        can_ask = session.may_control and not recording.tape.attrs.get("imported")
+        has_weights = not (recording.tape.attrs.get("imported") or recording.tape.attrs.get(SIMULATED))
+        can_ask = session.may_control and has_weights
         self.timeline = Timeline(can_ask=can_ask, page_keys=not session.embedded, tags=["timeline"])
         self.timeline.on_message = self._on_timeline
         self.effects = EffectFeed(session, recording.path, self.timeline)
@@ -342,8 +343,6 @@ class ReplayView:
         if "logged" in message:
             self._feed.logged = str(message["logged"])
             self._request_update()
-        if self.recording.tape.attrs.get(SIMULATED):  # it has no weights, so loading JAX would prepare no answer
-            message.pop("offered", None)
         self.effects.on_message(message)
 
     def _take_timeline_state(self, message: dict[str, Any]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from workbench.dashboard.start.run_actions import RunActions
 from workbench.dashboard.start.run_table import RunTable
 from workbench.dashboard.start.study_list import StudyList
 from workbench.dashboard.start.welcome import INTRODUCTION, maps_pane, scenes_pane
+from workbench.dashboard.study.finding import Study, find_studies
 from workbench.dashboard.urls import NEW, REPLAY
 from workbench.views.markup import html
 
@@ -19,16 +20,17 @@ from workbench.views.markup import html
 def make(session: Session) -> Any:
     names = session.site.folders.names()
     browser = Browser()
-    studies = StudyList(session, names)
-    is_empty = all(_is_demo(session, name) for name in names) and not studies.card.visible
+    studies = find_studies(session.site, names)
+    study_list = StudyList(session, studies)
+    is_empty = all(_is_demo(session, name) for name in names) and not studies
     top = _build_welcome(session, browser, names, is_empty)
-    studies.start()
-    runs = runs_card(session, browser, names, folds_studies=True)
-    return style.page(session.header(), *top, studies.card, runs, browser)
+    study_list.start()
+    runs = runs_card(session, browser, names, studies=studies)
+    return style.page(session.header(), *top, study_list.card, runs, browser)
 
 
 def runs_card(
-    session: Session, browser: Browser, names: list[str], ticked: Sequence[str] = (), folds_studies: bool = False
+    session: Session, browser: Browser, names: list[str], ticked: Sequence[str] = (), studies: list[Study] | None = None
 ) -> Any:
     """Return the table of runs, from which some can be chosen to be compared.
 
@@ -41,15 +43,15 @@ def runs_card(
         The runs, the newest first.
     ticked : sequence of str
         Those that are selected at first.
-    folds_studies : bool
-        Whether the runs of studies are listed only while there is a filter.
+    studies : list of Study, optional
+        The studies of these runs. If given, the runs of studies are listed only while there is a filter.
     """
     if not names:
         where = session.site.folders.description
         hint = f"No runs in {where} yet. Start one from the start page, or run"
         code = html(t"<code>workbench train --preset lab-4 --out runs/first</code>")
         return style.card(html(t"<h2>Runs</h2><p>{hint}<br>{code}</p>"))
-    table = RunTable(session, names, ticked, folds_studies)
+    table = RunTable(session, names, ticked, studies)
     actions = RunActions(session, table, browser)
     table.start()
 

@@ -28,7 +28,7 @@ from workbench.dashboard.start.run_list import (
     summaries,
 )
 from workbench.dashboard.start.run_settings import differing
-from workbench.dashboard.study.finding import find_parents, find_studies, lineage_of
+from workbench.dashboard.study.finding import Study, find_parents, find_studies, lineage_of
 from workbench.dashboard.urls import LIVE, LONGEST, NEW, REPLAY
 from workbench.errors import ConfigError
 from workbench.exporters.api import guarded
@@ -143,22 +143,26 @@ def _configure_column(key: str) -> dict[str, Any]:
     return options
 
 
+def _list_members(studies: list[Study]) -> set[str]:
+    return {name for study in studies for name in study.members}
+
+
 class RunTable:
     """The runs of a server, in one tab.
 
     paths: of the runs by name, the newest first
     selected: names in the order of selection; the first is the reference of a comparison
-    folds_studies: whether the runs of studies are listed only while there is a filter
+    studies: those of these runs; if given, the runs of studies are listed only while there is a filter
     changed: called after the selection or the runs have changed
     """
 
     def __init__(
-        self, session: Session, names: list[str], selected: Sequence[str], folds_studies: bool = False
+        self, session: Session, names: list[str], selected: Sequence[str], studies: list[Study] | None = None
     ) -> None:
         pn.extension("tabulator")
         self._session = session
-        self._folds_studies = folds_studies
-        self._folded = self._find_folded(names)
+        self._folds_studies = studies is not None
+        self._folded = _list_members(studies or [])
         self.paths: dict[str, Path] = {}
         self._update_paths(sorted(names, key=lambda name: name not in selected))
         self.runs = summaries(self.paths.values(), FIRST_S)
@@ -228,11 +232,9 @@ class RunTable:
 
     def _find_folded(self, names: list[str]) -> set[str]:
         """Return the runs that are listed only while there is a filter."""
-        folded: set[str] = set()
-        if self._folds_studies:
-            for study in find_studies(self._session.site, names):
-                folded.update(study.members)
-        return folded
+        if not self._folds_studies:
+            return set()
+        return _list_members(find_studies(self._session.site, names))
 
     def _is_outdated(self, name: str) -> bool:
         run = self.summary(name)

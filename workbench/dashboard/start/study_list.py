@@ -73,9 +73,9 @@ def _render_caveats(findings: list[Finding]) -> str:
 class StudyList:
     """A card of the server's studies, hidden while there is none."""
 
-    def __init__(self, session: Session, names: list[str]) -> None:
+    def __init__(self, session: Session, studies: list[Study]) -> None:
         self._session = session
-        self._studies = find_studies(session.site, names)
+        self._studies = studies
         self._rows: dict[str, _StudyRow] = {}
         self._read_states: dict[str, tuple[Any, ...]] = {}  # the `Study.state` in which each row was read
         self._table = style.pane("")

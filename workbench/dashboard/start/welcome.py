@@ -1,5 +1,6 @@
 """The welcome of the start page: what the workbench is, five scenes of the demo tape, and the maps."""
 
+from functools import cache
 from typing import Any
 
 from workbench.analysis.run_sets.example_maps import read_question
@@ -15,6 +16,7 @@ INTRODUCTION = html(
     t"training in which learners never wait for each other. Kill or slow one while it trains, then replay the run to "
     t"see what happened and what it cost.</p></div>"
 )
+_read_example_question = cache(read_question)  # the package's files do not change
 
 
 def maps_pane(session: Session) -> Any:
@@ -22,7 +24,7 @@ def maps_pane(session: Session) -> Any:
     links = []
     for study in list_examples():
         url = session.link(STUDY, study.name)
-        question = read_question(study.folder)
+        question = _read_example_question(study.folder)
         links.append(html(t'<a class="question" href="{url}"><b>{question}</b><span>See a finished study</span></a>'))
     return style.pane(html(t'<div class="questions">{join(links)}</div>'), visible=bool(links))
 
