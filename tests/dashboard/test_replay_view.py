@@ -8,6 +8,7 @@ import pytest
 
 from tests.analysis.runs import CONFIG, simulated
 from tests.analysis.tapes import taped
+from tests.dashboard.coroutines import run_coroutine
 from tests.tapes import DEMO
 from workbench.analysis.metrics.validation import report
 from workbench.config import RunConfig
@@ -55,7 +56,7 @@ def settle(view):
     soon = view.session.host.soon
     while soon.call_args_list:
         if asyncio.iscoroutine(result := soon.call_args_list.pop(0).args[0]()):
-            asyncio.run(result)
+            run_coroutine(result)
 
 
 def type_loss(view, text):
@@ -133,7 +134,7 @@ def test_the_tab_of_events_does_not_wait_for_the_next_part_of_the_timeline(recor
     event = recording.series("merge")[60]
     cursor_s = recording.seconds(event)
     view._on_timeline({"cursor_s": cursor_s, "event": event, "view": [cursor_s - 1, cursor_s + 1]})
-    asyncio.run(view._follow())
+    run_coroutine(view._follow())
     assert (view.events._details.why.merge, view.timeline.data["window"]) == (60, window)
     settle(view)
     assert view.timeline.data["window"] == pytest.approx((cursor_s - 3, cursor_s + 3))

@@ -1,12 +1,12 @@
 """A simulation may end after its tab was closed."""
 
-import asyncio
 from contextlib import closing
 from pathlib import Path
 
 from bokeh.document import Document
 from panel.io.state import set_curdoc
 
+from tests.dashboard.coroutines import run_coroutine
 from workbench.dashboard.auth import new_access
 from workbench.dashboard.components.callbacks import ServerHost
 from workbench.dashboard.folders import RunDirectories
@@ -28,6 +28,6 @@ def test_an_answer_is_not_sent_to_a_destroyed_document(tmp_path: Path) -> None:
         view.ask(rests=False)
         document.callbacks.destroy()
 
-        asyncio.run(view._work())
+        run_coroutine(view._work())
 
         assert not view._sketching and view._shown is None
