@@ -99,9 +99,9 @@ def main(words: list[str]) -> int:
     load = [os.getloadavg()[0]]
     rows: list[Any] = []
     for name in arguments.names or BENCHMARKS:
-        new_rows = import_module(f"tests.benchmarks.bench_{name}").run()
-        print_rows(new_rows)
-        rows += new_rows
+        for row in import_module(f"tests.benchmarks.bench_{name}").run():
+            print_rows([row])  # at once, since a later part of a long benchmark may fail
+            rows.append(row)
         load.append(os.getloadavg()[0])
     if arguments.out is not None:
         arguments.out.write_text(json.dumps(_kept(words, rows, load), indent=1) + "\n", encoding="utf-8")

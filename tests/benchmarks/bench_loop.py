@@ -91,8 +91,9 @@ def _read_log(log: Path) -> list[LoggedStep]:
     return [LoggedStep(*map(float, line.split())) for line in whole_lines]
 
 
-def run() -> list[Row]:
-    return [*calm(), *with_straggler()]
+def run() -> Iterator[Row]:
+    yield from calm()
+    yield from with_straggler()
 
 
 def calm(turns: int = CALM_TURNS) -> list[Row]:

@@ -218,9 +218,10 @@ def measure_peak_bytes(out: Path, shards: int, model: dict[str, int]) -> int:
 PARTS = {"shares": compare_shares, "bytes": compare_bytes, "faults": lose_shards, "memory": compare_memory}
 
 
-def run(*names: str) -> list[Row]:
+def run(*names: str) -> Iterator[Row]:
     with tempfile.TemporaryDirectory() as folder:
-        return [row for name in names or PARTS for row in PARTS[name](Path(folder))]
+        for name in names or PARTS:
+            yield from PARTS[name](Path(folder))
 
 
 if __name__ == "__main__":
