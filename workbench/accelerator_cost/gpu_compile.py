@@ -29,8 +29,12 @@ WITHOUT_DEVICE = {
     "xla_gpu_autotune_level": 0,
     "xla_gpu_enable_triton_gemm": False,
     "xla_gpu_enable_cub_radix_sort": False,
+    "xla_gpu_experimental_disable_binary_libraries": True,
 }
-"""Options that turn off what XLA would have to ask a device: timings of kernels, and the workspace of CUB's sort."""
+"""Options that turn off what XLA would have to ask a device: timings of kernels, and the workspaces of CUB and cuDNN.
+
+XLA has a mode that builds cuDNN's graphs without a device, but cuDNN 9.30 refuses its description of the device.
+"""
 
 
 class CompiledStep(NamedTuple):
