@@ -32,7 +32,7 @@ class Changes:
         self.engine.write_text("RATE = 0.5\n")
 
     def library(self):
-        self._monkeypatch.setattr(libraries, "package_version", lambda name: "99")
+        self._monkeypatch.setattr(libraries, "_read_versions", lambda stamps: dict.fromkeys(libraries.LIBRARIES, "99"))
 
     def file(self):
         self.helper.write_text("1.25")

@@ -1,6 +1,5 @@
 """A run of a sweep is trained again exactly if one of its inputs has changed. A counter stands for the training."""
 
-import functools
 import itertools
 import json
 import os
@@ -20,7 +19,6 @@ from workbench.analysis.run_sets.sweep_files import INPUTS, is_outdated, read_in
 from workbench.config import load
 from workbench.config.registry import function_of, read_part
 from workbench.errors import ConfigError
-from workbench.host import libraries
 from workbench.host.worker_pool import WorkerPool
 from workbench.sweeps import inputs, recording, training
 from workbench.sweeps.on_ray import train_on_node
@@ -64,7 +62,6 @@ def change(changes, tmp_path, monkeypatch):  # noqa: F811
         return False
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(libraries, "package_version", functools.cache(libraries.package_version))  # half of the time
     monkeypatch.setattr(training, "_trained", trained)
     monkeypatch.setattr("workbench.sweeps.run_cache.train_runs", train_runs)
     monkeypatch.setattr("workbench.sweeps.plan.workload_text", lambda *_: "")

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from workbench.analysis.interpolation import first_reach, loss_at
+from workbench.analysis.interpolation import first_reaches, loss_at
 from workbench.analysis.statistics import ConfidenceInterval, log_ratio, mean_difference
 from workbench.utils.array_type import Array
 
@@ -133,12 +133,15 @@ def read_costs(curves: SideCurves, targets: Sequence[float], *, paired: bool) ->
 def _read_run(own: TokenCurve, aligned: TokenCurve, targets: Sequence[float]) -> Array:
     """Return the fields of `SideCosts` for one run, (target, field)."""
     halves = [_resample(aligned, aligned.tokens[start::2]) for start in (0, 1)]
+    readings = (
+        first_reaches(aligned.loss, aligned.tokens, targets),
+        first_reaches(aligned.loss, aligned.tokens, targets, on_chord=True),
+        first_reaches(own.loss, own.tokens, targets),
+        *(first_reaches(half.loss, half.tokens, targets) for half in halves),
+    )
     rows = []
-    for target in targets:
-        cost = first_reach(aligned.loss, aligned.tokens, target)
-        by_chord = first_reach(aligned.loss, aligned.tokens, target, on_chord=True)
-        by_own = first_reach(own.loss, own.tokens, target)
-        by_halves = np.array([first_reach(half.loss, half.tokens, target) for half in halves])
+    for cost, by_chord, by_own, by_even, by_odd in zip(*readings, strict=True):
+        by_halves = np.array([by_even, by_odd])
         by_halves[np.isnan(by_halves)] = aligned.tokens[-1]  # it lacks the only dip that is so low
         widest = max(by_own, cost, key=lambda reach: reach.by - reach.after)
         rows.append([cost, by_chord, by_own, *by_halves, widest.after, widest.by])

@@ -279,6 +279,9 @@ def convert(key: str, value: Any) -> Any:
     setting = setting_of(key)
     if setting is None:
         return value
+    is_default = type(value) is type(setting.default) and value == setting.default
+    if is_default and not setting.slot:  # most of the values of every configuration
+        return value
     if key == COMMAND:
         return _convert_command(value)
     if key == ROUNDS and (value is None or (isinstance(value, str) and value.strip().lower() == "none")):

@@ -133,9 +133,9 @@ def installed() -> tuple[Accelerator, ...]:
 def visible() -> tuple[Accelerator, ...]:
     """Return the accelerators that the user's or the scheduler's variables leave, in their order."""
     devices = installed()
-    environment = user_environment()
     if not devices:
         return ()
+    environment = user_environment()
     platform = devices[0].platform
     if platform == ROCM and "ROCR_VISIBLE_DEVICES" in environment:  # HIP counts among those that ROCr leaves
         count = len(_listed(environment["ROCR_VISIBLE_DEVICES"]))

@@ -192,7 +192,7 @@ class ReadTracker:
 
     def note(self, path: str, is_written: bool) -> None:
         """Take an event of `watch_files`."""
-        if not _inside_custom_part(sys._getframe(1)) or not is_tracked(path) or is_array_file(path):
+        if not is_tracked(path) or not _inside_custom_part(sys._getframe(1)) or is_array_file(path):
             return
         if is_written:
             self._written.add(path)
@@ -220,8 +220,11 @@ class ReadTracker:
 
 def _inside_custom_part(frame: FrameType | None) -> bool:
     """Return whether a part has made a call, and not the tracker, which opens files to hash them."""
-    while frame is not None and frame.f_code.co_filename != __file__:
-        if _CUSTOM_PART.fullmatch(frame.f_code.co_filename):
+    while frame is not None:
+        file = frame.f_code.co_filename  # once, since each access to a frame's code is an audit event
+        if file == __file__:
+            break
+        if _CUSTOM_PART.fullmatch(file):
             return True
         frame = frame.f_back
     return False

@@ -6,7 +6,6 @@ from itertools import pairwise
 from typing import Any
 
 import numpy as np
-import xarray as xr
 
 from workbench.utils.array_type import Array
 
@@ -45,7 +44,7 @@ class SlicedColumn:
         self, source: Any, slice_rows: int, words: Array | None = None, rare_rows: Callable[[int], Ints] | None = None
     ) -> None:
         self.shape: tuple[int, ...] = source.shape
-        if isinstance(source, xr.Variable) and len(self) <= slice_rows:
+        if _is_variable(source) and len(self) <= slice_rows:
             source = source.values  # shared with those who read the column whole
         self._source = source
         self._is_in_memory = isinstance(source, np.ndarray)
@@ -156,7 +155,12 @@ class SlicedTable:
         return None
 
 
+def _is_variable(source: Any) -> bool:
+    """Return whether a source is an `xarray.Variable`, without importing xarray, which the recorder does without."""
+    return hasattr(source, "encoding")
+
+
 def _chunk_rows(source: Any) -> int:
-    if isinstance(source, xr.Variable):
+    if _is_variable(source):
         return int(source.encoding.get("preferred_chunks", {}).get(source.dims[0], 0))
     return 0 if isinstance(source, np.ndarray) else int(source.chunks[0])

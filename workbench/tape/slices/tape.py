@@ -2,10 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import xarray as xr
 
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind
@@ -14,6 +13,9 @@ from workbench.tape.slices.details import SlicedDetails
 from workbench.tape.slices.events import SlicedEvents
 from workbench.tape.slices.extents import EXTENTS, Extent
 from workbench.tape.slices.stored_extents import ATTRIBUTE, decode_extent, encode_extents
+
+if TYPE_CHECKING:
+    import xarray as xr
 
 TABLES = ("events", "steps", "folds", "contributions", "merges", "details")
 

@@ -2,12 +2,14 @@
 
 from bisect import bisect_left
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import xarray as xr
 
 from workbench.utils.array_type import Array
+
+if TYPE_CHECKING:
+    import xarray as xr
 
 SCAN_ROWS = 1 << 18
 """Rows of a column that are in memory at a time."""

@@ -1,11 +1,10 @@
 """Conversion of a tape back to the records it was made of, in journal order."""
 
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 import numpy as np
-import xarray as xr
 
 from workbench.protocol.details import Detail
 from workbench.protocol.records import Kind, Record
@@ -18,6 +17,9 @@ from workbench.tape.store.round_rows import ARRIVAL_COLUMNS, LIST_COLUMNS, MERGE
 from workbench.tape.store.row_builders import EVAL_COLUMNS, FOLD_COLUMNS, STEP_COLUMNS, STEP_METRICS
 from workbench.utils.array_type import Array
 from workbench.utils.unvalidated import Unvalidated
+
+if TYPE_CHECKING:
+    import xarray as xr
 
 type DetailsByEvent = dict[int, dict[str, Any]]
 type DetailRow = tuple[Detail, list[str], tuple[int, int] | None, str | None]
