@@ -23,6 +23,8 @@ OPEN_FILES_MIN = 1024
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
 # As learners that share cores have it: what a real run trained is replayed here in its own environment.
 os.environ.setdefault("PJRT_NPROC", "1")
+# OpenBLAS's idle threads spin for 2**26 cycles in each new process, and after each product.
+os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "4")
 # XLA needs seconds for each program, in each process: tests, and the commands that they run, keep what is compiled.
 CACHE = ROOT / ".pytest_cache"
 os.environ["XDG_CACHE_HOME"] = str(CACHE)

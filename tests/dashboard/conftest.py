@@ -9,6 +9,9 @@ import pytest
 from tests.dashboard.serving import Served, served
 from tests.dashboard.tabs import ARGUMENTS, CHROMIUM
 
+HEADLESS_SHELL = "chromium-headless-shell"
+"""Chromium's engine without its window, as Playwright uses it by default. A window costs CPU time for every page."""
+
 
 @pytest.fixture(scope="package", autouse=True)
 def leisurely_learners() -> Iterator[None]:
@@ -22,7 +25,7 @@ def leisurely_learners() -> Iterator[None]:
 def browser() -> Iterator[Any]:
     """Headless Chromium; where there is none the tests of pages in a browser are skipped with what to install."""
     sync_api = pytest.importorskip("playwright.sync_api", reason="playwright is missing: type make setup")
-    chromium = next(filter(None, map(shutil.which, CHROMIUM)), None)
+    chromium = next(filter(None, map(shutil.which, (HEADLESS_SHELL, *CHROMIUM))), None)
     if chromium is None:
         pytest.skip("no Chromium on the PATH: on Debian type apt install chromium")
     with sync_api.sync_playwright() as playwright:

@@ -15,6 +15,7 @@ from workbench.dashboard.auth import new_access
 from workbench.dashboard.folders import RunDirectories, demo_folder
 from workbench.dashboard.site import Site
 from workbench.dashboard.urls import PageAddress
+from workbench.utils.garbage import frozen_imports
 
 LEARNERS = 2
 STOP_LIMIT_S = 30.0
@@ -75,7 +76,8 @@ def panel_served(root: Path, *flags: str) -> Iterator[tuple[int, Path]]:
 
 def main(root: str) -> None:
     """Serve, and print port and tokens on a line."""
-    from workbench.dashboard.server import Pages
+    with frozen_imports():
+        from workbench.dashboard.server import Pages
 
     folders = RunDirectories([Path(root), DEMO, *demo_folder()])
     site = Site(folders, new_access(), tiny(LEARNERS, sync_interval=12))
