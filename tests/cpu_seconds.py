@@ -13,7 +13,7 @@ from time import monotonic
 import psutil
 import pytest
 
-SCAN_AFTER_S = 1.0
+SCAN_AFTER_S = 0.2
 SHOWN_FROM_S = 5.0
 FILES_SHOWN = 25
 

@@ -6,7 +6,8 @@ from tests.dashboard.walk.runs import record_runs
 from workbench.dashboard.urls import PAGES
 
 SEED = 1
-LENGTH = 35
+LENGTH = 2 * len(PAGES)
+"""A visit to each page, and one action there."""
 
 
 @pytest.mark.timeout(900)

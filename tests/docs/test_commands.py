@@ -73,7 +73,10 @@ FEWER_RUNS = {
     "pairs=3": "pairs=2",
     "pairs=8": "pairs=2",
     "seeds=3": "seeds=2",
+    "seeds=5": "seeds=2",
     "seeds=8": "seeds=2",
+    "16], days=30": "16], days=3",
+    "--learners 1,2,4,8,16": "--learners 1,2,4,8,16 --days 3",
     '"total_steps": 192, "seeds": 8': '"total_steps": 16, "seeds": 2',
     # Tuning costs five runs for each arm, so only two are tuned, and the third one is trained in the trend.
     "arms=arms, tune=True": 'arms={name: arms[name] for name in ("mean", "fade")}, tune=["outer_learning_rate"]',

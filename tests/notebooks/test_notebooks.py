@@ -15,6 +15,7 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
+from tests.engine.real_runs import TINY
 from tests.notebooks.ideas import IDEAS
 from tests.notebooks.outputs import ANSWERS, QUICKSTART, text_of
 from tests.one_worker import ONE_WORKER
@@ -44,6 +45,11 @@ SMALLER_READER = {
     "seeds=8": "seeds=2",
 }
 """Replacements with which that notebook is executed. Every process would compile the layers, so they are left out."""
+TINY_LAB = f"""
+from workbench.config.presets import PRESETS
+PRESETS["lab-4"] |= {TINY | {"eval_batch": 8}}
+"""
+"""A cell that gives the preset ``lab-4`` the tests' model. The quickstart, in its own kernel, trains the real one."""
 IDEA_SETUP = """
 import jax, numpy as np, optax
 import workbench as wb
@@ -77,7 +83,7 @@ def kernel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NotebookC
     folder = tmp_path_factory.mktemp("notebooks")
     client = NotebookClient(nbformat.v4.new_notebook(), timeout=int(10 * LIMIT_S), kernel_name="python3")
     with client.setup_kernel(cwd=str(folder)):
-        client.nb.cells.append(nbformat.v4.new_code_cell(ONE_WORKER))
+        client.nb.cells.append(nbformat.v4.new_code_cell(ONE_WORKER + TINY_LAB))
         client.execute_cell(client.nb.cells[0], 0)
         yield client, folder
 

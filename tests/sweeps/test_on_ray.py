@@ -23,11 +23,14 @@ SMALL: dict[str, Any] = {
 
 @pytest.mark.timeout(1200)
 @pytest.mark.filterwarnings("ignore")
+@pytest.mark.usefixtures("one_worker")
 def test_two_nodes_train_what_this_machine_would_although_one_dies(tmp_path: Path) -> None:
     text = tmp_path / "text.txt"
     text.write_text("one two three four five six seven " * 900, encoding="utf-8")
     asked = {**SMALL, "data": {"source": "path", "path": str(text)}}
     settings = {"merge": ["rda", "mean"], "outer_learning_rate": [0.4, 0.7]}
+    trend = {key: value for key, value in SMALL.items() if key != "rounds"}
+    trend |= {"preset": "lab-4", "along": {"tokens_per_parameter": [0.05, 0.1]}, "seeds": 1}
     study = {key: value for key, value in asked.items() if key != "rounds"}
     study |= {"total_steps": 24, "seeds": 1, "tune": False}
     with cluster_of_two() as (cluster, second):
@@ -46,23 +49,11 @@ def test_two_nodes_train_what_this_machine_would_although_one_dies(tmp_path: Pat
         run = str(away["run"].values.ravel()[0])
         effect = wb.effect(run, outer_learning_rate=0.1, from_round=4, pairs=1, on="ray")
         failures = wb.sweep("paper/failures", out=tmp_path / "study-away", on="ray", **study)
+        points = wb.sweep(out=tmp_path / "trend-away", on="ray", **trend)
         ray.shutdown()
+    assert (points["val_loss"] == wb.sweep(out=tmp_path / "trend", **trend)["val_loss"]).all()
     assert (failures["val_loss"] == wb.sweep("paper/failures", out=tmp_path / "study", **study)["val_loss"]).all()
     here = wb.sweep(settings, seeds=1, out=tmp_path / "here", **asked)
     assert (away["outcome"] == "finished").all() and (away["val_loss"] == here["val_loss"]).all()
     assert wb.open_tape(run).wb.summary()["merges"] == 8
     assert effect.equals(wb.effect(str(here["run"].values.ravel()[0]), outer_learning_rate=0.1, from_round=4, pairs=1))
-
-
-@pytest.mark.timeout(1200)
-@pytest.mark.filterwarnings("ignore")
-def test_a_cluster_trains_the_points_of_an_axis_as_this_machine_would(tmp_path: Path) -> None:
-    asked = {key: value for key, value in SMALL.items() if key != "rounds"}
-    asked |= {"preset": "lab-4", "along": {"tokens_per_parameter": [0.05, 0.1]}, "seeds": 1}
-    with cluster_of_two() as (cluster, _):
-        import ray
-
-        ray.init(address=cluster.address, log_to_driver=False)
-        away = wb.sweep(out=tmp_path / "away", on="ray", **asked)
-        ray.shutdown()
-    assert (away["val_loss"] == wb.sweep(out=tmp_path / "here", **asked)["val_loss"]).all()
