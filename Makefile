@@ -29,13 +29,14 @@ LOCK_UPGRADE := $(if $(UPGRADE),$(addprefix --upgrade-package=,$(UPGRADE)),--upg
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
-.PHONY: test quick test-rest test-install test-ray test-gpu-compile
+.PHONY: test quick test-rest test-extended test-install test-ray test-gpu-compile
 .PHONY: help setup demo check bench science format docs reference pictures notebooks lock clean
 
 help:
 	@echo "make demo    train four learners in real processes, kill two of them, replay the tape"
 	@echo "make test    the quick tests, one real kill-and-replay and one browser test; make quick is the same"
 	@echo "make test-rest  most other tests: processes, browser, notebooks, released runs, the manual's commands"
+	@echo "make test-extended  dear further cases, for which .ci/run has no time: tests/extended.txt"
 	@echo "make test-install  the main job after installing a wheel outside the checkout, without the lock"
 	@echo "make test-ray   tests on Ray clusters, in a network namespace with only loopback (Linux)"
 	@echo "make test-gpu-compile  compile the self-test and the presets for T4, A100 and H100; needs no GPU (Linux)"
@@ -85,7 +86,10 @@ quick: test
 
 # One worker has the clusters and browsers, which often wait. The other two compute meanwhile.
 test-rest: $(STAMP)
-	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not apart"
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m "not quick and not extended and not apart"
+
+test-extended: $(STAMP)
+	PYTHONHASHSEED=0 $(PYTEST) $(SIDE_BY_SIDE) --numprocesses 3 -m extended
 
 test-install: $(STAMP)
 	$(PYTEST) -m apart $(INSTALL_TESTS)

@@ -20,7 +20,7 @@ def fake_item(node_id, fixtures=()):
 
 
 def test_each_entry_of_a_table_exists():
-    for entry in (*tiers.QUICK, *tiers.APART, *tiers.WITHOUT_CLUSTER):
+    for entry in (*tiers.QUICK, *tiers.EXTENDED, *tiers.APART, *tiers.WITHOUT_CLUSTER):
         path, _, test = entry.partition("::")
         assert (ROOT / path).exists(), entry
         if test:
@@ -37,10 +37,13 @@ def test_each_entry_of_a_table_exists():
         ("ab/test_any.py::test_x", [], "rest"),
         ("b/test_one.py::test_x[1]", ["browser"], "quick"),
         ("b/test_one.py::test_x[10]", [], "rest"),
+        ("a/test_dear.py::test_x", [], "quick"),
+        ("a/test_dear.py::test_x", ["browser"], "extended"),
     ],
 )
 def test_the_mark_and_the_list_decide_the_tier(node_id, fixtures, tier, monkeypatch):
     monkeypatch.setattr(tiers, "QUICK", ("a", "b/test_one.py::test_x[1]"))
+    monkeypatch.setattr(tiers, "EXTENDED", ("a/test_dear.py",))
     assert tiers.find_tier(fake_item(node_id, fixtures)) == tier
 
 

@@ -3,9 +3,10 @@
 - ``apart``: listed in `APART`. `make test-install` or `make test-ray` runs it.
 - ``quick``: listed in ``quick.txt``; by its own name, if it starts other programs; and not marked ``not_quick``.
   `make test` runs it.
+- ``extended``: listed in ``extended.txt``, and not quick. `make test-extended` runs it.
 - ``rest``: any other test. `make test-rest` runs it.
 
-CI runs them all. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
+``.ci/run`` runs all but the extended ones. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
 """
 
 import subprocess
@@ -19,6 +20,7 @@ import pytest
 from workbench.utils.interpreter import CHILD
 
 QUICK = tuple(Path(__file__).with_name("quick.txt").read_text(encoding="utf-8").splitlines())
+EXTENDED = tuple(Path(__file__).with_name("extended.txt").read_text(encoding="utf-8").splitlines())
 
 APART = ("tests/test_plain_install.py", "tests/engine/remote/test_on_ray.py", "tests/sweeps/test_on_ray.py")
 """Tests that need a package index, or Ray and a network namespace."""
@@ -82,13 +84,17 @@ def is_listed(node_id: str, table: Sequence[str]) -> bool:
 def find_tier(item: pytest.Item) -> str:
     if is_listed(item.nodeid, APART):
         return "apart"
-    if item.get_closest_marker("not_quick"):
-        return "rest"
-    if item.nodeid in QUICK:
+    if is_quick(item):
         return "quick"
-    if is_listed(item.nodeid, QUICK) and not find_program_markers(item):
-        return "quick"
+    if is_listed(item.nodeid, EXTENDED):
+        return "extended"
     return "rest"
+
+
+def is_quick(item: pytest.Item) -> bool:
+    if item.get_closest_marker("not_quick"):
+        return False
+    return item.nodeid in QUICK or (is_listed(item.nodeid, QUICK) and not find_program_markers(item))
 
 
 def find_program_markers(item: pytest.Item) -> set[str]:

@@ -31,7 +31,7 @@ jobs:
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
             && '["test-install", "demo"]'
-            || '["test", "test-rest", "test-install", "test-ray"]'
+            || '["test", "test-rest", "test-extended", "test-install", "test-ray"]'
           ) }}
     steps:
       - uses: actions/checkout@v7

@@ -6,8 +6,7 @@ from tests.dashboard.walk.runs import record_runs
 from workbench.dashboard.urls import PAGES
 
 SEED = 1
-LENGTH = 2 * len(PAGES)
-"""A visit to each page, and one action there."""
+LENGTH = 35
 
 
 @pytest.mark.timeout(900)
