@@ -6,7 +6,8 @@
 - ``extended``: listed in ``extended.txt``, and not quick. `make test-extended` runs it.
 - ``rest``: any other test. `make test-rest` runs it.
 
-``.ci/run`` runs all but the extended ones. An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
+``.ci/run`` runs all but the extended ones.
+An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
 """
 
 import subprocess
