@@ -21,10 +21,11 @@ PLOTTING = ("bokeh", "datashader", "holoviews", "hvplot", "matplotlib", "panel",
         ("workbench.cli.main, workbench.cli.train, workbench.cli.live, workbench.engine.launch", COMPILERS + PLOTTING),
         ("workbench.engine.supervisor.process", COMPILERS + PLOTTING),  # it reads the run's text while it loads them
         ("workbench.tape.recorder", ("jax", "numba", "xarray", "pandas")),
+        ("workbench.sweeps.sweep, workbench.engine.transport.sockets, workbench.cli.doctor", ("jax", "numba")),
         ("workbench.dashboard.replay.page, workbench.exporters.api", ("jax", "flax", "optax")),
         ("workbench.dashboard.server", ("jax", "numba", "holoviews")),  # so that a page can say why one fails to load
     ],
-    ids=["the package", "what starts a run", "what watches it", "what records it", "what shows it", "the server"],
+    ids=["package", "starting", "watching", "recording", "planning", "showing", "server"],
 )
 def test_import_loads_no_unneeded_library(modules: str, unwanted: tuple[str, ...]) -> None:
     """A run's first process begins only when the command has loaded."""

@@ -1,5 +1,8 @@
 from unittest import mock
 
+import subprocess
+import sys
+
 import numpy as np
 import pytest
 from numba import njit
@@ -23,6 +26,28 @@ def test_kernels_are_compiled_anew_where_no_cache_can_be_written(monkeypatch: py
     with pytest.raises(RuntimeError, match="no locator"):
         njit(cache=True)(double)
     assert kernel(double)(2.0) == 4.0
+
+
+CACHED_KERNELS = """
+import sys
+import numpy as np
+import workbench as wb
+from workbench.algorithms.folds import blend
+from workbench.algorithms.warm_up import warm_up
+
+warm_up()
+blended = blend(np.zeros(2, np.float32), np.ones(2, np.float32), alpha=0.25)
+goodput = wb.simulate(chips=16384, days=1, seeds=1)["goodput"].mean()
+print(blended[0], float(goodput), "numba.np.arraymath" in sys.modules)
+"""
+
+
+@pytest.mark.usefixtures("real_processes")
+def test_cached_kernels_run_without_numbas_compiler(capsys):
+    exec(CACHED_KERNELS, {})
+    *values, _ = capsys.readouterr().out.split()
+    done = subprocess.run([sys.executable, "-c", CACHED_KERNELS], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == [*values, "False"]
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.uint16, np.int64])

@@ -3,7 +3,8 @@
 import numpy as np
 import xxhash
 
-from workbench.algorithms.jit import addresses, flush_to_zero, kernel, vector
+from workbench.algorithms.jit import addresses, flush_to_zero, kernel
+from workbench.algorithms.kernels import vector
 
 LANES = 512
 """Partial sums: element i is added to sum i mod `LANES`. A change of it changes the bits."""

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from workbench.algorithms.jit import flush_to_zero
 from workbench.algorithms.norms import norm
 
 BEFORE_CODEC = ("nan", "inf", "bits", "miscompute", "scale", "flip", "random")
@@ -50,8 +51,6 @@ def corrupt_values(values: np.ndarray, base: np.ndarray | None, poison: Corrupti
         return _flipped(values, poison.seed, max(1, int(values.size * BITS_SHARE)), 32)
     if poison.kind == "miscompute":
         return _flipped(values, poison.seed, 1, MANTISSA_BITS)
-    from workbench.algorithms.jit import flush_to_zero  # loads Numba, which naming a fault does not need
-
     start = np.zeros_like(values) if base is None else base
     with flush_to_zero(), np.errstate(all="ignore"):
         update = values - start

@@ -5,8 +5,8 @@ on the vector width nor on the number of threads. Denormals count as zero (`flus
 
 Compiled code is cached beside the source, or else in the user's cache folder; if neither is writable, each process
 compiles again. ``NUMBA_CACHE_DIR`` overrides this. The cache of a kernel is renewed when its own file changes, so its
-helpers belong in the same file. The exceptions are `vector` and `workbench.algorithms.kernels`: clear the caches
-(``__pycache__``) after changing them.
+helpers belong in the same file. The exception is `workbench.algorithms.kernels.vector`: clear the caches
+(``__pycache__``) after changing it.
 """
 
 import ctypes
@@ -16,50 +16,35 @@ import math
 import platform
 import sys
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, cached_property
 from types import TracebackType
 from typing import Any, NamedTuple
 
 import numpy as np
-from numba import carray, njit, types
-from numba.extending import intrinsic
 
 
-def kernel(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that Numba compiles at its first call, and that runs without the GIL."""
-    try:
-        return njit(cache=True, nogil=True, error_model="numpy")(function)
-    except RuntimeError:  # no writable place for the cache
-        return njit(nogil=True, error_model="numpy")(function)
+class kernel:
+    """Function that Numba compiles at its first call, and that runs without the GIL.
 
-
-@intrinsic
-def _cast_to_pointer(typing_context: Any, address: Any) -> Any:
-    """Convert an int64 address [bytes] to a pointer to float32, inside a kernel."""
-    signature = types.CPointer(types.float32)(types.int64)
-
-    def emit_cast(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        (address,) = arguments
-        pointer_type = context.get_value_type(signature.return_type)
-        return builder.inttoptr(address, pointer_type)
-
-    return signature, emit_cast
-
-
-@njit(inline="always")
-def vector(address: int, start: int, count: int) -> Any:
-    """Return a view (count,) of a float32 vector that is given by its address; for use in kernels.
-
-    With addresses, the same compiled kernel works for any number of learners, and for writable and read-only arrays.
-
-    Parameters
-    ----------
-    address : int
-        Address of the vector's first element [bytes].
-    start, count : int
-        Beginning and length of the view [elements]. Bounds are not checked.
+    Numba is imported only then, since many commands name a codec or a fold and never compute one.
     """
-    return carray(_cast_to_pointer(address + 4 * start), (count,))  # type: ignore[call-arg]
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __call__(self, *arguments: Any) -> Any:
+        return self._dispatcher(*arguments)
+
+    @cached_property
+    def _dispatcher(self) -> Any:
+        from workbench.algorithms.kernel_cache import jit_with_cache
+
+        return jit_with_cache(self._function)
+
+    @property
+    def _numba_type_(self) -> Any:
+        """The type by which Numba knows this kernel as the callee of another."""
+        return self._dispatcher._numba_type_
 
 
 _PAGE_BYTES = 4096

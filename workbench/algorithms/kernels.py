@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from llvmlite import binding, ir  # type: ignore[import-untyped]
-from numba import types
+from numba import carray, njit, types
 from numba.core import cgutils
 from numba.extending import intrinsic, register_jitable
 
-from workbench.algorithms.jit import kernel, vector
+from workbench.algorithms.jit import kernel
 
 LANES = 16
 """Float32 elements in a vector."""
@@ -47,6 +47,35 @@ FLOAT32 = ir.FloatType()
 _INT32 = ir.IntType(32)
 INT64 = ir.IntType(64)
 VECTOR = ir.VectorType(FLOAT32, LANES)
+
+
+@intrinsic
+def _cast_to_pointer(typing_context: Any, address: Any) -> Any:
+    """Convert an int64 address [bytes] to a pointer to float32, inside a kernel."""
+    signature = types.CPointer(types.float32)(types.int64)
+
+    def emit_cast(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        (address,) = arguments
+        pointer_type = context.get_value_type(signature.return_type)
+        return builder.inttoptr(address, pointer_type)
+
+    return signature, emit_cast
+
+
+@njit(inline="always")
+def vector(address: int, start: int, count: int) -> Any:
+    """Return a view (count,) of a float32 vector that is given by its address; for use in kernels.
+
+    With addresses, the same compiled kernel works for any number of learners, and for writable and read-only arrays.
+
+    Parameters
+    ----------
+    address : int
+        Address of the vector's first element [bytes].
+    start, count : int
+        Beginning and length of the view [elements]. Bounds are not checked.
+    """
+    return carray(_cast_to_pointer(address + 4 * start), (count,))  # type: ignore[call-arg]
 
 
 class VectorWriter:

@@ -266,7 +266,7 @@ def run_learner(arguments: argparse.Namespace) -> int:
     """
     from workbench.config import registry
     from workbench.config.custom_code.array_files import hand_over
-    from workbench.engine.remote.standalone_learner import JoinSettings, exec_learner
+    from workbench.engine.remote.join_settings import JoinSettings, exec_learner
     from workbench.training.tensors.default_fragments import fit_fragments
 
     config = _build_learner_config(arguments)

@@ -206,7 +206,7 @@ class Site:
     def _choose_sweep_flags(self, folder: Path) -> list[str]:
         """Trust the code that was typed into the form, but not if that would trust a cloned run's command too."""
         with suppress(ConfigError):  # the job reports it
-            spec = import_in_turn("workbench.sweeps.spec").spec_of(folder / SWEEP)  # it loads numba
+            spec = import_in_turn("workbench.sweeps.spec").spec_of(folder / SWEEP)
             if spec.code and not spec.has_command:
                 return ["--trust"]
         return self._trust_flag

@@ -135,7 +135,7 @@ def launch(
     # The folder and the mirror are checked first, because tokenizing the corpus can take hours.
     _check_room_and_folder(config, out, has_local_learners)
     if has_local_learners and config.peer_listen:
-        from workbench.engine.transport.state_server import check_peer_listen  # loads Numba
+        from workbench.engine.transport.state_server import check_peer_listen
 
         check_peer_listen(config.peer_listen, config.learners)
     mirroring = None

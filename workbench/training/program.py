@@ -19,6 +19,7 @@ from workbench.algorithms.companions import with_eval_offsets
 from workbench.algorithms.digest import digest
 from workbench.algorithms.flat_tensors import tensors_by_name
 from workbench.algorithms.grad_sketches import reads_grad_sketches
+from workbench.algorithms.jit import aligned
 from workbench.algorithms.logged.collector import LogCollector
 from workbench.algorithms.logged.entries import LogEntry, average_validation_entries
 from workbench.algorithms.rng import sub_seed
@@ -101,8 +102,6 @@ _copied = jax.jit(lambda tree: jax.tree.map(jnp.copy, tree))
 
 def _aligned_constant(tensor: np.ndarray) -> np.ndarray:
     """Return a read-only copy that a CPU device uses in place."""
-    from workbench.algorithms.jit import aligned  # loads numba
-
     copy = aligned((tensor.size,), tensor.dtype).reshape(tensor.shape)
     copy[...] = tensor
     copy.flags.writeable = False

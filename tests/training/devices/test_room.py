@@ -22,7 +22,8 @@ from workbench.config.footprint import (
 )
 from workbench.config.sizes import ModelSizes, recorded_sizes, sizes_of
 from workbench.config.typed_settings import parse_sets
-from workbench.engine.remote.standalone_learner import JoinSettings, StandaloneLearner
+from workbench.engine.remote.join_settings import JoinSettings
+from workbench.engine.remote.standalone_learner import StandaloneLearner
 from workbench.host.file_systems import FileSystem
 from workbench.sweeps.training import SweepCell, order_of, result_of, train
 from workbench.training.checkpoints import disk_arrays

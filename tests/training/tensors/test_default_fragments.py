@@ -15,7 +15,7 @@ from workbench.config.checkpoint_schedule import has_preset_checkpoints
 from workbench.config.fewer_fragments import may_need_fewer_fragments
 from workbench.config.given_keys import given_keys
 from workbench.config.length.conversions import steps_of_rounds
-from workbench.engine.remote import standalone_learner
+from workbench.engine.remote import join_settings
 from workbench.models.building import manifest
 from workbench.sweeps.planning import plan_sweep
 from workbench.tape.outages import as_long
@@ -164,7 +164,7 @@ def test_python_and_the_command_train_what_the_stored_fragments_train(tmp_path, 
 
 def test_a_standalone_learner_joins_with_the_fragments_of_its_syncer(tmp_path, monkeypatch):
     joined = []
-    monkeypatch.setattr(standalone_learner, "exec_learner", joined.append)
+    monkeypatch.setattr(join_settings, "exec_learner", joined.append)
     (tmp_path / "run.toml").write_text(to_toml(config_of()))
     words = [f"--config={tmp_path}/run.toml", "--connect=tcp://127.0.0.1:7000", "--learner=0"]
     run_learner(build_parser("learner").parse_args(words, Namespace(debug=False)))

@@ -33,6 +33,7 @@ MOVED_NAMES = {
     "algorithms.corruption.spoiled": "algorithms.corruption.corrupt_payload",
     "algorithms.fragments.fragment": "algorithms.fragments.fragment_model",
     "algorithms.fragments.unit_of": "algorithms.fragments.layer_sort_key",
+    "algorithms.jit.vector": "algorithms.kernels.vector",
     "algorithms.merging.context_of": "algorithms.merging.make_merge_context",
     "algorithms.merging.rows_to_merge": "algorithms.merging.select_rows_to_merge",
     "algorithms.merging.shares_of": "algorithms.merging.normalize_weights",

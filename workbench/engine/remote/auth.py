@@ -321,7 +321,7 @@ def reachable(address: str) -> str:
 
 def check_listening(address: str, keys: ServerKeys | None) -> None:
     """Refuse an address that is not available, or that is beyond this machine without keys (`ConfigError`)."""
-    from workbench.engine.transport.sockets import bind_pair, make_context, make_socket  # loads Numba
+    from workbench.engine.transport.sockets import bind_pair, make_context, make_socket
 
     check_bind(address, keys)
     context = make_context()

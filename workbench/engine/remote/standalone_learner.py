@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -47,6 +47,7 @@ from workbench.engine.remote.handshake import (
     script_claims,
     weights_claim,
 )
+from workbench.engine.remote.join_settings import JoinSettings
 from workbench.engine.remote.loading_notices import announce_loading
 from workbench.engine.remote.script_comparison import (
     LENGTH_CLAIMS,
@@ -77,8 +78,6 @@ from workbench.training.devices.environment import fingerprint
 from workbench.training.devices.process_setup import LEARNER, prepare_process
 from workbench.training.devices.room import Demand, check_room, refuse_oversized
 from workbench.utils import work_marks
-from workbench.utils.environ import child_environment
-from workbench.utils.interpreter import python_command
 from workbench.utils.interrupts import Terminated, sigterm_as_interrupt
 from workbench.utils.logs import NO_PREFIX, log_notes
 
@@ -103,44 +102,6 @@ WRONG = 2
 LOST = 3
 SHOWS_WITHIN_S = 2.0
 """Time after a failed collective within which the host that caused it is detected as gone [s]."""
-
-
-class JoinSettings(msgspec.Struct, frozen=True):
-    """Instructions for a standalone learner.
-
-    ``config`` is TOML, ``address`` the syncer's ``tcp://HOST:PORT`` or the URL of its mirror, ``keys`` a folder, empty
-    for none. The learner trains on for ``patience_s`` without a syncer, and then saves its state in ``orphans``. This
-    is host number ``host`` of the learner's ``hosts``, whose first one is at ``coordinator``.
-    ``as_json`` prints the outcome as JSON, ``debug`` shows the traceback of an error. ``sources`` are the custom
-    parts that its command named, by digest, and ``array_folder`` has their arrays.
-    """
-
-    config: str
-    learner: int
-    address: str
-    keys: str = ""
-    patience_s: float = 600.0
-    as_json: bool = False
-    debug: bool = False
-    host: int = 0
-    hosts: int = 1
-    coordinator: str = ""
-    orphans: str = "runs/orphans"
-    sources: dict[str, str] = {}
-    array_folder: str = ""
-
-
-def exec_learner(joining: JoinSettings) -> NoReturn:
-    with tempfile.TemporaryFile() as file:
-        file.write(msgspec.json.encode(joining))
-        file.seek(0)
-        os.set_inheritable(file.fileno(), True)
-        environment = child_environment()
-        # `execve` discards what Python has buffered.
-        sys.stdout.flush()
-        sys.stderr.flush()
-        command = python_command("workbench.engine.remote.standalone_learner", str(file.fileno()))
-        os.execve(command[0], command, environment)
 
 
 @sigterm_as_interrupt()

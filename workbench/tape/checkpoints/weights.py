@@ -13,6 +13,7 @@ from workbench.algorithms.companions import with_eval_offsets, without_companion
 from workbench.algorithms.digest import digest, digest_of_weights
 from workbench.algorithms.eval_memory import select_eval_params
 from workbench.algorithms.flat_tensors import add_frozen_tensors, assemble
+from workbench.algorithms.fragment_slots import read_slots
 from workbench.config import RunConfig, from_toml, to_toml
 from workbench.config.hf.pretrained import EXPORT_FORMAT
 from workbench.errors import ConfigError
@@ -273,8 +274,6 @@ def final_params(tape: xr.DataTree) -> dict[str, np.ndarray] | None:
 
 
 def _open_slots(folder: RunFolder, header: dict[str, Any], fragments: int) -> list[FragmentSlots]:
-    from workbench.algorithms.fragment_slots import read_slots  # loads numba
-
     try:
         return read_slots(folder.slots, fragmentation_of_header(header, fragments).sizes)
     except FileNotFoundError as error:

@@ -87,7 +87,7 @@ def write_shared(
     if output is not None and output.path.suffix.lower() == ".zip":
         if merges is not None or not _is_sweep(source):
             raise ConfigError(f"a bundle is for a whole sweep; share one run as {output.path.with_suffix('.html')}")
-        from workbench.views.sharing.bundle import collect_bundle, write_zip  # loads Numba
+        from workbench.views.sharing.bundle import collect_bundle, write_zip
 
         files = collect_bundle(source, note)
         with output as partial_path:
@@ -107,7 +107,7 @@ def _render_source(source: FigureSource, merges: MergeRange | None, note: str | 
     if _is_sweep(source):
         if merges is not None:
             raise ConfigError("a range of merges is for one run; share that run's folder, or leave the range out")
-        from workbench.views.sharing.sweep_file import sweep_file  # loads Numba
+        from workbench.views.sharing.sweep_file import sweep_file
 
         return sweep_file(source, note)
 
