@@ -230,7 +230,7 @@ def test_a_planted_key_finds_no_way_out(site, tmp_path, monkeypatch, capsys, cap
     write_exports(study, runs, eventful, out)
     write_displays(runs[0], out, capsys)
     monkeypatch.setattr(doctor, "CHECKS", {})
-    monkeypatch.setattr(doctor, "try_training_step", lambda: Diagnostic("step", "failed", "http://a:hunter-27@proxy"))
+    monkeypatch.setattr(doctor, "try_training_step", lambda: [Diagnostic("step", "failed", "http://a:hunter-27@proxy")])
     capsys.readouterr()
     main(["doctor"])
     (out / "doctor.txt").write_text(capsys.readouterr().out)

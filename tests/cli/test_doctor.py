@@ -24,8 +24,7 @@ pytestmark = pytest.mark.usefixtures("real_processes")  # the doctor makes its t
 @pytest.fixture
 def few_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the checks that start JAX's devices."""
-    monkeypatch.setattr(doctor, "try_training_step", lambda: Diagnostic("training step", "left out"))
-    monkeypatch.delitem(CHECKS, "devices")
+    monkeypatch.setattr(doctor, "try_training_step", lambda: [Diagnostic("training step", "left out")])
 
 
 def broken(folder: Path) -> Iterator[Diagnostic]:
@@ -39,11 +38,6 @@ def test_doctor_shows_this_machine(few_checks: None, tmp_path: Path, capsys: pyt
     assert [name for name in names if name not in out] == []
     assert str(tmp_path) in "".join(out.split())
     assert list(tmp_path.iterdir()) == []
-
-
-def test_devices_are_named() -> None:
-    [finding] = doctor.check_devices(Path())
-    assert "platform" in finding.value
 
 
 def test_a_check_that_raises_is_reported_and_the_others_go_on(
@@ -117,7 +111,7 @@ def test_a_failed_step_gives_its_cause_a_command_and_exit_code_1(tmp_path, monke
 
 def test_a_failure_within_the_ranges_installs_everything_anew(tmp_path, monkeypatch):
     shadow_package("numpy", "raise ImportError('a truncated file')", tmp_path, monkeypatch)
-    command = trial_step.try_training_step().type_this
+    command = trial_step.try_training_step()[-1].type_this
     assert "--force-reinstall" in command
     assert list(installs(command).values()) == list(requirements().values())
 
@@ -174,7 +168,8 @@ def test_the_compiler_says_what_a_learner_needs() -> None:
 
 
 def test_the_step_lowers_the_loss_of_an_untrained_model():
-    finding = trial_step.try_training_step()
+    devices, finding = trial_step.try_training_step()
+    assert "platform cpu" in devices.value
     before, after = map(float, re.findall(r"\d+\.\d+", finding.value))
     assert not finding.broken
     assert after < before == pytest.approx(math.log(256), rel=0.15)

@@ -31,13 +31,10 @@ from workbench.config.capabilities import is_built_in_model
 from workbench.config.layouts import has_listed_layouts, refuse_listed_layouts
 from workbench.errors import ConfigError
 from workbench.host.accelerators import (
-    has_plugin,
     numbering_trouble,
-    plugin_install_command,
     plugin_versions,
     visible,
     why_unlisted,
-    why_unused,
 )
 from workbench.host.cores import free_memory, size_of, total_memory, usable_cores
 from workbench.host.libraries import LIBRARIES
@@ -112,28 +109,6 @@ def check_hardware(folder: Path) -> Iterator[Diagnostic]:
         yield Diagnostic("GPU numbers", "ambiguous", note=trouble)
     if versions := plugin_versions():
         yield Diagnostic("plugin", versions)
-
-
-def check_devices(folder: Path) -> Iterator[Diagnostic]:
-    """Yield the devices that JAX sees, with a warning if the host has an accelerator that JAX does not use."""
-    import jax
-
-    from workbench.training.devices.process_setup import REPLAY, prepare_process
-
-    accelerators = visible()
-    prepare_process(RunConfig(), REPLAY)  # set up as for a replay, since a run may be using most of the memory
-    kinds = sorted({device.device_kind for device in jax.devices()})
-    value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
-    if not why_unused():
-        yield Diagnostic("devices", value)
-        return
-
-    idle = accelerators[0]
-    note = f"the {idle.name} is idle: {why_unused(with_install=False)}"
-    remedy = ""
-    if not has_plugin(idle.platform):
-        remedy = plugin_install_command(idle.platform)
-    yield Diagnostic("devices", value, note=note, type_this=remedy)
 
 
 def check_cores(folder: Path) -> Iterator[Diagnostic]:
@@ -219,8 +194,6 @@ CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
     "python": check_python,
     "packages": check_packages,
     "bytecode": check_bytecode,
-    "hardware": check_hardware,
-    "devices": check_devices,
     "cores": check_cores,
     "memory": check_memory,
     "disk": check_disk,
@@ -228,6 +201,7 @@ CHECKS: dict[str, Callable[[Path], Iterator[Diagnostic]]] = {
     "tmpfs": check_tmpfs,
     "write speed": check_write_speed,
     "fingerprint": list_fingerprint,
+    "hardware": check_hardware,
 }
 """All checks by name, in the order of the table; each takes the folder for runs."""
 
@@ -276,8 +250,8 @@ def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Di
     elif sets:
         raise ConfigError("--set and --mesh need --preset or --target", code="conflict")
 
-    # The step and the self-test come first, since the checks claim a TPU for this process, and no other could use it.
-    (step,) = _run_check(TRAINING_STEP, lambda: [try_training_step()])
+    # The self-test precedes the needs, which claim a TPU for this process, so that no other could use it.
+    *devices, step = _run_check(TRAINING_STEP, try_training_step)
     selftest_results = []
     if arguments.selftest and not step.broken:
         from workbench.cli.selftest import build_selftest_config, run_selftest
@@ -286,11 +260,12 @@ def _diagnose_machine(arguments: argparse.Namespace, sets: list[str]) -> list[Di
 
     diagnostics = []
     for name, check in CHECKS.items():
-        if step.broken and check is check_devices:  # what ended the step may abort this process too
-            continue
         diagnostics += _run_check(name, partial(check, arguments.out))
-    diagnostics.append(step)
-    if config is not None and not step.broken:
+    diagnostics += [*devices, step]
+    if config is not None and not step.broken:  # what ended the step may abort this process too
+        from workbench.training.devices.process_setup import REPLAY, prepare_process
+
+        prepare_process(RunConfig(), REPLAY)  # set up as for a replay, since a run may be using most of the memory
         diagnostics += diagnose_needs(config, arguments.out)
 
     redactor = KeyRedactor()

@@ -1,5 +1,6 @@
 """One training step for ``workbench doctor``, in a process of its own: a broken JAX may abort the one that loads it."""
 
+import json
 import re
 import subprocess
 from collections.abc import Iterator
@@ -7,12 +8,15 @@ from collections.abc import Iterator
 from workbench.cli import dependencies
 from workbench.cli.doctor_report import Diagnostic
 from workbench.config import RunConfig
-from workbench.host.accelerators import usable
+from workbench.engine.processes import child
+from workbench.host.accelerators import has_plugin, plugin_install_command, usable, visible, why_unused
 from workbench.utils.environ import child_environment
 from workbench.utils.interpreter import python_command
 
 NAME = "training step"
 MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "seq_len": 16}
+FURTHER_MODULES = ("workbench.tape.recorder", "orbax.checkpoint")
+"""What a run loads only later: Icechunk and Zarr for its tape, and Orbax for exports and checkpoints of format 1."""
 LEARNING_RATE = 1e-2
 STEP_LIMIT_S = 600.0
 JAX_VARIABLES = ("XLA_FLAGS", "JAX_PLATFORMS")
@@ -21,18 +25,16 @@ ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTIL
 """Line that names a Python exception, or a fatal error of XLA."""
 
 
-def try_training_step() -> Diagnostic:
-    """Return the losses before and after one step, or why it failed and the command that repairs it."""
-    from workbench.engine.processes import child
-
+def try_training_step() -> list[Diagnostic]:
+    """Return JAX's devices and then the losses around one step, or only why it failed and the command to repair it."""
     environment = child_environment()
     process = _run_step_process(environment)
     if process.returncode == 0:
-        return Diagnostic(NAME, process.stdout.splitlines()[-1])
+        return [Diagnostic(*fields) for fields in json.loads(process.stdout.splitlines()[-1])]
 
     errors = ERROR_LINE.findall(process.stderr)
     cause = errors[-1] if errors else f"the process ended with {child.how_ended(process.returncode)}"
-    return Diagnostic(NAME, "failed", note=cause[: child.LINE_MAX], type_this=_find_remedy(environment), broken=True)
+    return [Diagnostic(NAME, "failed", note=cause[: child.LINE_MAX], type_this=_find_remedy(environment), broken=True)]
 
 
 def _run_step_process(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
@@ -71,12 +73,27 @@ def _propose_environments(environment: dict[str, str]) -> Iterator[tuple[str, di
         yield "export JAX_PLATFORMS=cpu", environment | {"JAX_PLATFORMS": "cpu"}
 
 
-def main() -> None:
-    """Load the libraries of a run's processes, make a learner's step on one batch, and print its losses [nat]."""
-    import numpy as np
-    import orbax.checkpoint  # noqa: F401  # for exports, and checkpoints of format 1
+def diagnose_devices() -> Diagnostic:
+    """Return the devices that JAX sees, with a warning if the host has an accelerator that JAX does not use."""
+    import jax
 
-    import workbench.tape.recorder  # noqa: F401  # Icechunk and Zarr
+    kinds = sorted({device.device_kind for device in jax.devices()})
+    value = f"{jax.device_count()} x {', '.join(kinds)} (platform {jax.default_backend()})"
+    if not why_unused():
+        return Diagnostic("devices", value)
+
+    idle = visible()[0]
+    note = f"the {idle.name} is idle: {why_unused(with_install=False)}"
+    remedy = ""
+    if not has_plugin(idle.platform):
+        remedy = plugin_install_command(idle.platform)
+    return Diagnostic("devices", value, note=note, type_this=remedy)
+
+
+def main() -> int:
+    """Load the libraries of a run's processes, make a learner's step on one batch, and print the diagnostics."""
+    import numpy as np
+
     from workbench.algorithms.warm_up import warm_up
     from workbench.engine.processes.launchers import preload
     from workbench.training.devices.process_setup import REPLAY, prepare_process
@@ -84,7 +101,7 @@ def main() -> None:
     from workbench.training.optim.optimizer_context import ZERO_INPUTS, OptimizerInputs
     from workbench.training.tensors.initial_weights import all_tensors, fragmentation_of, initial_weights
 
-    preload()
+    preload(*FURTHER_MODULES)
     config = RunConfig().set({"model": MODEL, "fragments": 1})
     prepare_process(config, REPLAY)  # set up as for a replay, since a run may be using most of the device's memory
     warm_up()  # the syncer's kernels, which Numba compiles
@@ -98,8 +115,9 @@ def main() -> None:
     losses = f"loss {float(loss_before):.3f} to {float(loss_after):.3f}"
     if not loss_after < loss_before:
         raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")
-    print(losses)
+    print(json.dumps([diagnose_devices(), Diagnostic(NAME, losses)]))
+    return 0
 
 
 if __name__ == "__main__":
-    main()
+    child.run_and_leave(main)  # unloading all imports would only take time

@@ -81,10 +81,10 @@ IMPORT_LIMIT_S = 120.0
 """Longest wait for a fresh interpreter to read an order that is larger than the socket's buffer [s]."""
 
 
-def preload() -> None:
+def preload(*further_modules: str) -> None:
     """Import what the processes need, and freeze it: the garbage collector would dirty copy-on-write pages."""
     with frozen_imports():
-        for module in PRELOADED:
+        for module in (*PRELOADED, *further_modules):
             import_module(module)
 
 
