@@ -1,7 +1,6 @@
-from unittest import mock
-
 import subprocess
 import sys
+from unittest import mock
 
 import numpy as np
 import pytest
