@@ -157,7 +157,7 @@ class TimelineFeed:
         if merge >= 0:
             focus["merge"] = merge_facts(tape, merge)
             if "why" not in tape.wb.unsupported:
-                focus["merge"]["why"] = explain_merge(tape, merge, at.learner)
+                focus["merge"]["why"] = explain_merge(tape, merge, at.learner, with_cone=False)  # the focus has one
         return focus
 
     def _build_axis(self, name: str, window: View) -> dict[str, Any] | None:

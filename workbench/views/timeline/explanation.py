@@ -79,7 +79,7 @@ def early_pull_lines(learners: Sequence[int]) -> list[AbsenceText]:
     return [{"learners": list(learners), "text": describe_early_pull(learners)}]
 
 
-def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplanation:
+def explain_merge(tape: xr.DataTree, merge: int, first: int = -1, with_cone: bool = True) -> MergeExplanation:
     """Say why each absent learner is not in a merge, and which weight each contribution has.
 
     Parameters
@@ -89,6 +89,8 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
         A row of /merges.
     first : int
         A learner whose reason comes first, so that it is never left out; -1 for none. Faults come next.
+    with_cone : bool
+        Whether to add the merge's causal past and future, which take most of the time.
     """
     reasons = why(tape, merge)
     # An absence has a ``reason``, which is a code, and a ``cause`` in words only if a fault or an outage explains it.
@@ -107,8 +109,9 @@ def explain_merge(tape: xr.DataTree, merge: int, first: int = -1) -> MergeExplan
         "lines": cause_lines(causes) + early_pull_lines(reasons.pulled_early),
         # The logs of another trainer give no weights.
         "taken": [(row.learner, round(row.weight, 3), row.steps) for row in reasons.taken if np.isfinite(row.weight)],
-        "cone": build_cone(tape, reasons.event),
     }
+    if with_cone:
+        explanation["cone"] = build_cone(tape, reasons.event)
     reported = [(row.learner, row.rule_weight, row.steps) for row in reasons.taken if row.rule_weight is not None]
     add_rule_weights(explanation, reported, reasons.is_rule_silent)
     return explanation
