@@ -29,7 +29,7 @@ def _workload_of(run: Path) -> Workload:
 
 def claim_for_model(folder: RunFolder) -> Claim:
     """Claim the memory of a prepared run, whose journal has the sizes of any model."""
-    sizes = recorded_sizes(read_header(folder.journal))
+    sizes = recorded_sizes(read_header(folder.journal, with_data_manifest=False))
     return claim_memory(_workload_of(folder.path)._replace(sizes=sizes), Tenant.RUN, folder.path)
 
 

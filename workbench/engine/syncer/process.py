@@ -237,7 +237,8 @@ class SyncerProcess:
         self.config: RunConfig = read_config(folder.path)
         limit_calls(self.config.machine.call_limit_s)
         self.cut: CheckpointCut | None = arguments["cut"]
-        header = read_header(folder.journal)
+        listening = read_listening(folder.path)
+        header = read_header(folder.journal, with_data_manifest=listening is not None)  # only the handshake reads it
         history = self._open_journal()
         fragmentation = fragmentation_of_header(header, self.config.fragments)
         self.sizes = fragmentation.sizes
@@ -249,7 +250,6 @@ class SyncerProcess:
         self.states = StateFolder(folder.checkpoints / STATES)
         self.states.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.working = working_folder(folder)
-        listening = read_listening(folder.path)
         self.reception = HandshakeResponder(listening, self.config, header) if listening is not None else None
         num_shards = arguments.get("shards", count_shards(state) if history.events else self.config.shards)
         # This may fork, so it comes before the wire and the driver start their threads.

@@ -143,7 +143,7 @@ def catch_up(history: RunHistory, journal: Path, until: int | None = None) -> No
 
 
 def _starting_point(folder: RunFolder, newest: int | None) -> HistoryReading:
-    header = read_header(folder.journal)
+    header = read_header(folder.journal, with_data_manifest=False)
     notes = list[str]()
     for number in reversed(list_checkpoints(folder.checkpoints)):
         if newest is not None and number > newest:

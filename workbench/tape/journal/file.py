@@ -87,7 +87,8 @@ class _Signature(msgspec.Struct):
 _SIGNATURE_DECODER = msgspec.msgpack.Decoder(_Signature)
 _RECORDS_DECODER = msgspec.msgpack.Decoder(list[Record])
 _INPUTS_DECODER = msgspec.msgpack.Decoder(list[Input])
-_HEADER_DECODER = msgspec.msgpack.Decoder(dict[str, Any])
+_HEADER_DECODER = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
+_ENTRY_DECODER = msgspec.msgpack.Decoder()
 
 
 def read_journal(path: str | Path, offset: int = 0, limit_bytes: int | None = None) -> JournalContents:
@@ -221,14 +222,19 @@ def find_header_end(path: Path) -> int:
     return header_end
 
 
-def read_header(path: str | Path) -> dict[str, Any]:
-    """Return the facts of the run with which a journal begins, such as ``run_id`` and ``config``."""
+def read_header(path: str | Path, *, with_data_manifest: bool = True) -> dict[str, Any]:
+    """Return the facts of the run with which a journal begins, such as ``run_id`` and ``config``.
+
+    Its ``data_manifest`` has a row for each file of the corpus, so it may take far longer to decode than the rest.
+    """
     path = Path(path)
     with _translate_read_errors(path), path.open("rb") as file:
         file_bytes = file.seek(0, os.SEEK_END)
         payload, _header_end = _read_header_frame(file, path, file_bytes)
-    header: dict[str, Any] = _decode_payload(_HEADER_DECODER, payload, path)
-    return header
+    entries: dict[str, msgspec.Raw] = _decode_payload(_HEADER_DECODER, payload, path)
+    if not with_data_manifest:
+        entries.pop("data_manifest", None)
+    return {key: _decode_payload(_ENTRY_DECODER, memoryview(entry), path) for key, entry in entries.items()}
 
 
 def _read_header_frame(file: BinaryIO, path: Path, file_bytes: int) -> tuple[memoryview, int]:
@@ -327,7 +333,7 @@ class JournalWriter:
 
         ``sound_bytes`` is 0, or the end of a frame up to which the caller has already read the journal.
         """
-        stored_run_id = read_header(self.path).get("run_id")
+        stored_run_id = read_header(self.path, with_data_manifest=False).get("run_id")
         self.offset = max(sound_bytes, find_header_end(self.path))
         for end, _records in iter_record_frames(self.path, self.offset):
             self.offset = end
