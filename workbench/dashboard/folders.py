@@ -153,14 +153,11 @@ def _is_run(path: Path) -> bool:
 
 def _list_subfolders(path: Path) -> list[Path]:
     """Return the folders in a folder, without links and hidden ones; none if it cannot be read."""
-    subfolders = []
     try:
-        for child in path.iterdir():
-            if child.is_dir() and not child.is_symlink() and not child.name.startswith("."):
-                subfolders.append(child)
+        visible = [child for child in path.iterdir() if not child.name.startswith(".")]
     except OSError:
         return []
-    return subfolders
+    return [child for child in visible if child.info.is_dir(follow_symlinks=False)]  # the listing has told that
 
 
 def _list_saved_studies(folder: Path) -> list[Path]:

@@ -62,7 +62,7 @@ def _resolve(path: Path, layout: FileLayout) -> FileLayout:
 def is_own(path: Path, layout: FileLayout) -> bool:
     """Return whether we wrote a file, a link or a folder. Such a folder may still hold `foreign_files`."""
     layout = _resolve(path, layout)
-    if layout is None:
+    if layout is None or not os.path.lexists(path):
         return False
     if path.is_symlink():
         return layout is TREE_OR_LINK

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 import panel as pn
 import param
+import xxhash
 
 from workbench.dashboard.components import style
 from workbench.dashboard.components.callbacks import after_event
@@ -41,6 +42,11 @@ class Component(pn.custom.JSComponent):
         super().__init__(**{"sizing_mode": "stretch_width", **options})
         self._is_served = False
         self._unhandled_events: deque[Any] = deque()  # in the order of their arrival at a server
+
+    def _get_properties(self, doc: Any) -> dict[str, Any]:
+        """Name the script as a bundle: Panel would else search it for TypeScript and JSX in each browser tab."""
+        properties = super()._get_properties(doc)
+        return properties | {"bundle": xxhash.xxh3_64_hexdigest(properties["esm"].encode())}
 
     def _server_event(self, doc: Any, event: Any) -> None:
         self._is_served = True

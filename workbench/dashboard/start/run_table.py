@@ -292,7 +292,7 @@ class RunTable:
             self._compared_settings = settings
         names = []
         for name in settings:
-            if matches(query, f"{name} {self._describe_parent(name)}", self.summary(name)):
+            if not query or matches(query, f"{name} {self._describe_parent(name)}", self.summary(name)):
                 names.append(name)
         names.sort(key=lambda name: not self.is_running(name))
         rows = [self._row(name, self._differences[name]) for name in names]
