@@ -72,7 +72,7 @@ OVERHEADS = {
     Work.VIRTUAL: _Overhead(350_000_000, 5, 2, 1),
     Work.REPLAY: _Overhead(400_000_000, 10, 3, 1),
     Work.WHAT_IF: _Overhead(400_000_000, 10, 4, 1),
-    Work.EFFECT: _Overhead(450_000_000, 10, 4, 1),
+    Work.EFFECT: _Overhead(550_000_000, 8, 4, 1),
 }
 LEARNER_BYTES = 110_000_000
 """Memory of a learner's process beside what it shares with the others and what grows with the model."""
@@ -85,7 +85,7 @@ JOURNAL_RESERVE_BYTES = 2_000_000
 CHECKPOINTS_MIN = 2
 """Checkpoints that a disk must hold: older ones make room for the next, but never the last."""
 WITH_MOMENTUM = ("nesterov", "heavy_ball", "momentum_lookahead")
-"""Outer optimisers with a vector of state; their own table would load numba."""
+"""Outer optimisers with a vector of state."""
 TRAINING = (Work.REAL, Work.SYNCER, Work.VIRTUAL)
 """Work that keeps the merged weights and the checkpoints of a run."""
 

@@ -17,7 +17,7 @@ from workbench.health.changes import Changes, allowed, longer_interval
 from workbench.health.links import MeasuredLink
 
 BYTES_PER_PARAM = {"f32": 4.0, "bf16": 2.0, "int8": 1.0625, "int4": 0.5625}
-"""Sizes of the usual codecs with blocks of 64. Asking the codecs would load Numba into every reader of a tape."""
+"""Sizes of the usual codecs with blocks of 64."""
 ADVISED_CODECS = ("bf16", "int8", "int4")
 """Codecs that cost at most 0.1 % of the loss (docs/results/findings.md), the mildest first."""
 LOAD_MAX = 0.5
