@@ -9,7 +9,7 @@ from numba.core.caching import FunctionCache
 from numba.core.runtime import rtsys
 
 
-class KernelCache(FunctionCache):  # type: ignore[misc]
+class KernelCache(FunctionCache):
     """Cache that starts only Numba's runtime before it loads a kernel.
 
     Numba's own first imports the implementations of all that it can compile, and SciPy's linear algebra with them.
@@ -23,7 +23,7 @@ class KernelCache(FunctionCache):  # type: ignore[misc]
 
 def jit_with_cache(function: Callable[..., Any]) -> Any:
     """Return Numba's dispatcher for a kernel."""
-    dispatcher = njit(nogil=True, error_model="numpy")(function)
+    dispatcher: Any = njit(nogil=True, error_model="numpy")(function)
     with suppress(RuntimeError):  # no writable place for the cache
         dispatcher._cache = KernelCache(function)
     return dispatcher
