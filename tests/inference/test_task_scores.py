@@ -292,7 +292,7 @@ def test_a_missing_extra_is_named(run, monkeypatch, loaded):
 
 def test_a_file_may_give_local_data_to_a_task_of_lm_eval(run, tmp_path):
     """The included file has a ``!function``, which is lm-eval's own."""
-    from workbench.inference.tasks.finding import SHIPPED
+    from workbench.inference.tasks.shipped import SHIPPED
 
     document = {"activity_label": "a", "ctx_a": "b", "ctx_b": "c", "endings": ["blue", "x", "y", "z"], "label": "0"}
     documents = [document | {"endings": [f"{ending}{number}" for ending in document["endings"]]} for number in range(4)]

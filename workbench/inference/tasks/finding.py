@@ -2,11 +2,9 @@
 
 import difflib
 from collections.abc import Iterator, Mapping
-from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import lm_eval.tasks
 import yaml
 from lm_eval.api.registry import metric_registry
 from lm_eval.tasks import TaskManager
@@ -14,9 +12,8 @@ from lm_eval.tasks._index import Entry, Kind, TaskIndex
 from lm_eval.tasks._yaml_loader import load_yaml
 
 from workbench.errors import ConfigError
+from workbench.inference.tasks.shipped import SHIPPED, list_shipped_names, read_shipped_entry
 
-SHIPPED = Path(lm_eval.tasks.__file__).parent.resolve()
-"""Folder of the tasks that come with lm-eval. Their code is installed software, and needs no trust."""
 YAML_SUFFIXES = (".yaml", ".yml")
 PLAIN_TAGS = frozenset(filter(None, yaml.SafeLoader.yaml_constructors))
 """YAML's tags for data. Any other, such as ``!function``, imports a module when the file is loaded."""
@@ -52,11 +49,11 @@ def find_task(name: str, trust: bool) -> FoundTask:
         if entry.kind == Kind.GROUP:
             index.update(TaskIndex.build([entry.yaml_path.parent]))
         index[entry.name] = entry
-    elif name in _index_shipped_tasks():
-        entry = _index_shipped_tasks()[name]
+    elif name in list_shipped_names():
+        entry = read_shipped_entry(name)
         index[name] = entry
     else:
-        similar = difflib.get_close_matches(name, _index_shipped_tasks(), n=3)
+        similar = difflib.get_close_matches(name, list_shipped_names(), n=3)
         guess = f"did you mean {', '.join(similar)}? " if similar else ""
         line = f"the task {name!r} is unknown; {guess}allowed: a task's YAML file, or a name from lm-eval ls tasks"
         raise ConfigError(line, code="unknown_task", key=name)
@@ -66,12 +63,6 @@ def find_task(name: str, trust: bool) -> FoundTask:
             line = f"the task {member.name} runs code of its own: {code}; if you trust it, add --trust (trust=True)"
             raise ConfigError(line, code="untrusted", key=name)
     return FoundTask(name=entry.name, manager=manager, is_local=is_local)
-
-
-@cache
-def _index_shipped_tasks() -> Mapping[str, Entry]:
-    """Return lm-eval's tasks, groups and tags by name. That reads over 10,000 files, and takes seconds."""
-    return TaskManager().task_index
 
 
 def _read_entry(path: Path) -> Entry:
@@ -99,8 +90,8 @@ def _index_members(entry: Entry, index: dict[str, Entry], parents: tuple[str, ..
     else:
         return
     for name, may_be_inline in members:
-        if name not in index and name in _index_shipped_tasks():
-            index[name] = _index_shipped_tasks()[name]
+        if name not in index and name in list_shipped_names():
+            index[name] = read_shipped_entry(name)
         if name in index:
             yield from _index_members(index[name], index, (*parents, entry.name))
         elif not may_be_inline:
