@@ -7,10 +7,11 @@ import pytest
 from tests.engine.real_runs import tiny
 from tests.models.plain_logits import logits_fn
 from workbench.errors import ConfigError
+from workbench.models import packing
 from workbench.models.building import initial_values
 from workbench.models.layerwise import LayerwiseModel
 from workbench.models.likelihoods import Continuation, score_continuations
-from workbench.models.packing import pack_inputs
+from workbench.models.packing import ROW_CHOICES, pack_inputs
 
 WINDOW = 40
 
@@ -64,6 +65,32 @@ def test_the_answers_to_a_long_question_share_it():
     question = tuple(range(900))
     (batch,) = pack_inputs([(*question, *[answer] * 20) for answer in range(4)], window=2048)
     assert len(np.unique(list(batch.slots.values()))) == 900 + 4 * 20
+
+
+@pytest.mark.parametrize(
+    ("platform", "question_tokens", "answer_tokens", "shapes"),
+    [
+        ("cpu", 200, 130, [(1, 768)] * 8),
+        ("cpu", 200, 70, [(1, 512)] * 8),
+        ("gpu", 200, 130, [(16, 512)]),
+    ],
+)
+def test_a_cpu_takes_longer_rows_where_they_save_work(platform, question_tokens, answer_tokens, shapes, monkeypatch):
+    monkeypatch.setattr(packing, "work_platform", lambda: platform)
+    questions = [(number,) * question_tokens for number in range(8)]
+    inputs = [question + (100 + answer,) * answer_tokens for question in questions for answer in range(4)]
+    batches = list(pack_inputs(inputs, window=512, row_choices=ROW_CHOICES))
+    assert [batch.tokens.shape for batch in batches] == shapes
+    packed = [tuple(batch.tokens.ravel()[slots].tolist()) for batch in batches for slots in batch.slots.values()]
+    assert sorted(packed) == inputs
+
+
+def test_of_equally_probable_tokens_only_the_first_is_greedy():
+    config = tiny().model
+    params = {name: np.zeros_like(param) for name, param in initial_values(config, 0).items()}
+    continuations = [Continuation([1], [token]) for token in (0, 1, 255)]
+    scored = score_continuations(LayerwiseModel(config, params), continuations, WINDOW)
+    assert [likelihood.is_greedy for likelihood in scored] == [True, False, False]
 
 
 def test_a_diverged_model_gets_no_likelihood():

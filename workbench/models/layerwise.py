@@ -19,7 +19,7 @@ from workbench.errors import ConfigError
 from workbench.host.cores import usable_cores
 from workbench.models.building import KINDS, named
 from workbench.models.kv_cache import AttentionView, KVCache, PackedKV
-from workbench.models.packing import PackedBatch
+from workbench.models.packing import BATCH_TOKENS_ON_CPU, PackedBatch
 from workbench.utils.call_scope import jit_for_call, program_key, work_platform
 
 HEAD_ROWS = 128
@@ -28,6 +28,8 @@ COMPILER_OPTIONS = {"cpu": {"xla_backend_optimization_level": 1}}
 """By platform. On a CPU this level compiles a layer in 0.6 of the time, and it runs as fast."""
 SMALL_LAYER_PARAMS = 1 << 21
 """Size up to which a layer's operations are too short to share among a CPU's cores, which then each take a batch."""
+SMALL_LAYER_BATCH_TOKENS = 1024
+"""Slots in a batch for such layers on a CPU. With fewer, starting their operations takes much of the time."""
 THREADS_MAX = 4
 """Most batches at a time. Each needs its own memory, and their Python code shares one lock."""
 
@@ -58,6 +60,8 @@ class LayerwiseModel:
     ----------
     threads : int
         Number of batches that should run at a time.
+    batch_tokens_on_cpu : int
+        Slots in a batch of many inputs.
     slot_bytes : int
         Size of one token's keys and values in all layers.
     """
@@ -72,6 +76,7 @@ class LayerwiseModel:
         self._shell, self._shell_structure = jax.tree.flatten(module)
         is_small = sum(param.size for param in self._blocks[0]) <= SMALL_LAYER_PARAMS
         self.threads = min(usable_cores(), THREADS_MAX) if is_small and work_platform() == "cpu" else 1
+        self.batch_tokens_on_cpu = SMALL_LAYER_BATCH_TOKENS if is_small else BATCH_TOKENS_ON_CPU
         self.slot_bytes = 2 * len(self._blocks) * math.prod(self._kv_shape) * np.float32().nbytes
 
     def make_caches(self, rows: int, slots: int) -> list[KVCache]:
@@ -174,5 +179,8 @@ _run_head = _jit_flattened(_apply_head)
 @_jit_flattened
 def _score_head(model: Any, hidden: jax.Array, targets: jax.Array) -> tuple[jax.Array, jax.Array]:
     logits = _apply_head(model, hidden)
-    target_logits = jnp.take_along_axis(logits, targets[:, None], axis=1)[:, 0]
-    return target_logits - jax.nn.logsumexp(logits, axis=1), jnp.argmax(logits, axis=1) == targets
+    target_logits = jnp.take_along_axis(logits, targets[:, None], axis=1)
+    # As with argmax, the first of equal logits wins. On a CPU, argmax itself would take a fifth of the head's time.
+    is_earlier = jnp.arange(logits.shape[1]) < targets[:, None]
+    beats_target = jnp.where(is_earlier, logits >= target_logits, logits > target_logits)
+    return target_logits[:, 0] - jax.nn.logsumexp(logits, axis=1), ~beats_target.any(axis=1)

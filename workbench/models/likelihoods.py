@@ -9,7 +9,7 @@ import numpy as np
 
 from workbench.models.interleaving import interleave
 from workbench.models.layerwise import LayerwiseModel
-from workbench.models.packing import PackedBatch, Tokens, pack_inputs
+from workbench.models.packing import ROW_CHOICES, PackedBatch, Tokens, pack_inputs
 
 
 class Continuation(NamedTuple):
@@ -80,7 +80,8 @@ def score_continuations(
         done += scored.tokens
         progress(done, total)
 
-    jobs = (_score_batch(model, batch, readings) for batch in pack_inputs(readings, window))
+    batches = pack_inputs(readings, window, ROW_CHOICES, model.batch_tokens_on_cpu)
+    jobs = (_score_batch(model, batch, readings) for batch in batches)
     interleave(jobs, model.threads, collect)
     return [_join_pieces(likelihoods) for likelihoods in pieces]
 
