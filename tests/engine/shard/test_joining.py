@@ -1,5 +1,6 @@
 """A shard and the syncer's end of its line, in one thread: who is refused, and what a shard proves of its folder."""
 
+import time
 from contextlib import contextmanager
 from copy import replace
 
@@ -7,7 +8,7 @@ import numpy as np
 import pytest
 
 import workbench
-from tests.engine.transport.transport_helpers import fragment
+from tests.engine.transport.transport_helpers import fragment, until
 from workbench.algorithms.digest import digest
 from workbench.algorithms.fragments import from_manifest
 from workbench.algorithms.syncer_arithmetic import SyncerArithmetic
@@ -15,11 +16,12 @@ from workbench.config.sizes import slots_needed
 from workbench.engine.remote.auth import ServerKeys, client_keys, make_key_folder, server_keys, shard_keys
 from workbench.engine.shard import server
 from workbench.engine.shard.server import ShardPlace, ShardServer
+from workbench.engine.syncer import shard_roster
 from workbench.engine.syncer.collected_fragments import NONE, CollectedFragments
 from workbench.engine.syncer.shard_roster import ShardRoster
 from workbench.engine.transport.frames import PeerCard, ShardRoutes
 from workbench.engine.transport.learner_end import LearnerWire
-from workbench.engine.transport.shard_messages import PayloadArrived, Preempted, ShardSetup
+from workbench.engine.transport.shard_messages import Farewell, PayloadArrived, Preempted, ShardSetup
 from workbench.engine.transport.syncer_end import SyncerWire
 from workbench.errors import ConfigError
 from workbench.protocol.events import ShardJoined, ShardLost
@@ -212,6 +214,65 @@ def test_a_shard_with_a_notice_tells_the_syncer_and_serves_on(keys):
 
         shard.serve(syncer.wire.address, goes_on)
         assert syncer.reports.count(Preempted()) == 1
+
+
+FAREWELL = Farewell("stopped", has_all=True)
+
+
+@pytest.mark.parametrize("stage", ["absent", "greeted", "joined"])
+def test_a_shard_hears_of_the_end_at_any_stage_and_the_syncer_waits_until_it_has_left(keys, monkeypatch, stage):
+    monkeypatch.setattr(shard_roster, "PARTING_LIMIT_S", 3600.0)
+    shard = make_shard(keys, number=0)
+    with syncer_at(keys) as syncer:
+        roster = syncer.roster
+        roster.count = 1
+        has_reached = {"absent": lambda: True, "greeted": lambda: roster._members, "joined": lambda: roster.events}
+
+        def goes_on():
+            if not roster.is_parting and has_reached[stage]():
+                roster.dismiss(FAREWELL, awaits_absent=stage == "absent")
+            syncer.turn()
+            return True
+
+        assert shard.serve(syncer.wire.address, goes_on) == FAREWELL
+        assert roster.is_parting
+        until(lambda: syncer.turn() or not roster.is_parting)
+    shard.leave(FAREWELL)
+    assert not shard.folder.exists()
+
+
+def test_a_shard_whose_line_has_ended_before_the_farewell_gets_it_on_its_return(keys):
+    shard = make_shard(keys)
+    with syncer_at(keys) as syncer:
+        syncer.meet(shard)
+        until(lambda: syncer.turn() or ShardLost(1, "socket") in syncer.roster.events)
+        syncer.roster.dismiss(FAREWELL, awaits_absent=False)
+        assert shard.serve(syncer.wire.address, lambda: syncer.turn() or True) == FAREWELL
+
+
+@pytest.mark.parametrize(("awaits_absent", "limit_s"), [(False, 3600.0), (True, 0.0)])
+def test_the_end_does_not_wait_for_ever_for_absent_shards(keys, monkeypatch, awaits_absent, limit_s):
+    monkeypatch.setattr(shard_roster, "PARTING_LIMIT_S", limit_s)
+    with syncer_at(keys) as syncer:
+        syncer.roster.dismiss(FAREWELL, awaits_absent)
+        assert not syncer.roster.is_parting
+
+
+def test_a_shard_that_reads_only_after_the_syncer_has_closed_still_hears_of_the_end(keys, monkeypatch):
+    read_orders = server._read_orders
+    with syncer_at(keys) as syncer:
+
+        def read_late(attempt, line):
+            syncer.turn()
+            if syncer.roster.events:
+                syncer.roster.dismiss(FAREWELL, awaits_absent=False)
+                syncer.wire.close()
+                until(lambda: attempt.check_channels() or attempt.gone)
+                time.sleep(0.1)  # for ZeroMQ's thread to clear up after the connection
+            return read_orders(attempt, line)
+
+        monkeypatch.setattr(server, "_read_orders", read_late)
+        assert make_shard(keys).serve(syncer.wire.address, lambda: True) == FAREWELL
 
 
 @pytest.mark.parametrize("card", [PeerCard("/a/folder", b"0" * 40), PeerCard("tcp://127.0.0.1:9", b"no key")])

@@ -180,6 +180,21 @@ def test_last_words_are_heard_of_a_peer_that_is_found_gone(transport: str) -> No
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
+def test_a_learner_that_reads_only_after_the_syncer_has_closed_still_gets_its_last_words(transport: str) -> None:
+    with pair(transport) as both:
+        number = both.connect()
+        end = syncer_messages()[-1]
+        assert both.syncer.send(number, CONTROL, end)
+        both.syncer.close()
+        link = both.learner._link
+        assert link is not None
+        until(lambda: link.check_channels() or link.gone)
+        time.sleep(0.1)  # for ZeroMQ's thread to clear up after the connection
+        assert both.learner.poll(0) == [(number, end)]
+        assert both.learner.closed() == [number]
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
 def test_close_waits_until_pending_messages_are_read(transport: str) -> None:
     with pair(transport) as both:
         number = both.connect()

@@ -79,7 +79,7 @@ from workbench.protocol.syncer.state import SyncerState
 from workbench.protocol.syncer.state_transfers import own_checkpoint
 from workbench.protocol.syncer.status import StatusTracker
 from workbench.protocol.syncer_status import SyncerStatus
-from workbench.supervisor.events import RESTART_CODE
+from workbench.supervisor.events import EVICTIONS, RESTART_CODE
 from workbench.supervisor.messages import EvaluateMessage, FromSyncer, SyncerAnswer, ToSyncer
 from workbench.tape.checkpoints.history import RunHistory
 from workbench.tape.checkpoints.history_file import catch_up, read_history, recorded_digests
@@ -391,6 +391,7 @@ class SyncerProcess:
             self._ask_evaluation()
         if self.driver.finished:
             self.link.send({"finished": self.driver.finished})
+        self._await_parting()
         # The last evaluation and the ends of the processes are still to be recorded, and only the syncer can journal
         # them.
         while not (self.close_asked or self.link.closed):
@@ -413,14 +414,23 @@ class SyncerProcess:
         if shards is None or not self.driver.finished:
             return
         missing = shards.collected.list_missing(self.driver.machine.state.versions, is_whole=True)
-        shards.roster.send_to_all(Farewell(self.driver.finished, has_all=not missing))
+        # Only standalone shards outlive an earlier syncer unsupervised. A host that is evicted has no time for them.
+        awaits_absent = self.reception is not None and self.reason != "new" and self.driver.finished not in EVICTIONS
+        shards.roster.dismiss(Farewell(self.driver.finished, has_all=not missing), awaits_absent)
         if missing:
+            self._await_parting()
             self.wire.close()
             absent = list_missing(self.driver.machine.state)
             raise FatalSyncerError(
                 f"the run has ended without {', '.join(map(label_of_shard, absent))}, so its last merges stay on the "
                 f"shards; workbench resume {typed(self.folder.path)} goes on from them"
             )
+
+    def _await_parting(self) -> None:
+        """Serve on until the dismissed shards have left. Without a supervisor there is no time for that."""
+        shards = self.driver.shards
+        while shards is not None and shards.roster.is_parting and not self.link.closed:
+            self._turn()
 
     def _turn(self) -> None:
         work_marks.beat(step=self.driver.machine.state.merges)

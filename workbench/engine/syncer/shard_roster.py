@@ -10,6 +10,7 @@ from typing import Any
 import workbench
 from workbench.config import registry
 from workbench.config.custom_code.array_files import array_contents
+from workbench.engine.remote.handshake import ANSWER_LIMIT_S, BACKOFF_MAX_S
 from workbench.engine.syncer.collected_fragments import CollectedFragments
 from workbench.engine.transport import shard_messages as messages
 from workbench.engine.transport.frames import FrameError, PeerCard, ShardRoutes
@@ -22,6 +23,9 @@ from workbench.utils.formatting import printable
 from workbench.utils.logs import NO_PREFIX
 
 logger = logging.getLogger(__name__)
+
+PARTING_LIMIT_S = BACKOFF_MAX_S + ANSWER_LIMIT_S
+"""Time for a shard to hear of the run's end [s]. One that looks for its syncer asks at least once in it."""
 
 
 @dataclass
@@ -84,12 +88,15 @@ class ShardRoster:
         self._beaten_at = self._checked_at = time.monotonic()
         self._last_refusal = ""
         self._warned_shards: set[int] = set()  # that came without their last merges, and were refused for that
+        self._farewell: messages.Farewell | None = None
+        self._parting_until: dict[int, float] = {}  # by shard that has yet to leave [s, monotonic]
         self.events: list[Any] = []
 
     def begin(self, wire: Any, on_report: Callable[[int, messages.FromShard], None]) -> None:
         """Take the shards' frames from the wire. ``on_report(shard, message)`` gets those that concern the work."""
         self._wire = wire
         self._on_report = on_report
+        self._began_at = time.monotonic()
         wire.serve_shards(self._take_frame)
         self._update_routes()
 
@@ -101,6 +108,8 @@ class ShardRoster:
             self._greet(received, channel)
             return
         message = member.line.take_frame(received, channel)
+        if self._farewell is not None:
+            return
         shard = member.greeting.shard
         if isinstance(message, messages.Lacking):
             self._deal(member, message)
@@ -124,6 +133,8 @@ class ShardRoster:
         self._members[greeting.shard] = member
         line.send(setup)
         self._send_parts(member, self._list_parts())
+        if self._farewell is not None:  # after the setup, by which a new process finds the folder to remove
+            self._send_farewell(member)
 
     def _refuse(self, line: ShardLine[messages.FromShard], refusal: messages.ShardRefused) -> None:
         line.send(refusal)
@@ -223,6 +234,32 @@ class ShardRoster:
         """Return the shards that execute no custom part."""
         return sorted(shard for shard, member in self._members.items() if not member.greeting.trusts)
 
+    # The end
+
+    def dismiss(self, farewell: messages.Farewell, awaits_absent: bool) -> None:
+        """Give each shard the last word, also one that has not joined yet or greets only later.
+
+        With ``awaits_absent``, shards without a line may still be looking for this process, and get time to find it.
+        """
+        self._farewell = farewell
+        if awaits_absent:
+            self._parting_until = dict.fromkeys(range(self.count), self._began_at + PARTING_LIMIT_S)
+        for member in list(self._members.values()):
+            self._send_farewell(member)
+
+    def _send_farewell(self, member: _Member) -> None:
+        shard = member.greeting.shard
+        member.line.send(self._farewell)
+        self._parting_until[shard] = time.monotonic() + PARTING_LIMIT_S
+        if member.line.is_closed:  # it has not heard, and may come again
+            del self._members[shard]
+
+    @property
+    def is_parting(self) -> bool:
+        """Whether a dismissed shard has yet to hang up. To close the wire before that could discard its last word."""
+        now = time.monotonic()
+        return any(now < until for until in self._parting_until.values())
+
     # Losses
 
     @property
@@ -244,7 +281,10 @@ class ShardRoster:
             if is_beat_due:
                 member.line.send(messages.Alive())
             member.line.flush()
-            if member.card is not None and (reason := self._find_loss(member)):
+            if self._farewell is not None:
+                if member.line.is_closed:
+                    del self._members[shard], self._parting_until[shard]
+            elif member.card is not None and (reason := self._find_loss(member)):
                 self.events.append(ShardLost(shard, reason))
 
     def _find_loss(self, member: _Member) -> str:

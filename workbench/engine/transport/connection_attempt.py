@@ -28,6 +28,8 @@ KEY_REFUSED = (
 )
 POLL_EVERY_MS = 20
 REASON_MAX = 300
+RECONNECT_NEVER_MS = 1 << 30
+"""A pause that no attempt outlasts. A socket that is told not to reconnect discards its unread frames with its peer."""
 
 
 class ConnectionAttempt:
@@ -54,6 +56,7 @@ class ConnectionAttempt:
             socket = make_socket(context, zmq.DEALER, channel)
             self.sockets.append(socket)
             socket.identity = identity
+            socket.reconnect_ivl = RECONNECT_NEVER_MS
             if keys is not None:
                 secure_client(socket, keys)
             self._monitors.append(SocketMonitor(socket, GONE_EVENTS))
