@@ -25,6 +25,7 @@ class Passage(NamedTuple):
     ended_ns: float
     nbytes: int
     is_noticeable: bool  # whether that is too long for an error of measurement
+    uncertainty_ns: float = 0.0  # of its length, either way
 
     @property
     def bytes_per_s(self) -> float:
@@ -189,6 +190,7 @@ def _time_passages(transfers: Sequence[_Transfer], excess: _ExcessDelays, wait_n
             ended_ns=transfer.arrived_ns,
             nbytes=transfer.nbytes,
             is_noticeable=transfer.nbytes > 0 and shortest_ns >= max(TRANSFER_MIN_NS, wait_ns),
+            uncertainty_ns=wait_ns / 2,
         )
         passages.append(passage)
         previous_ns = transfer.arrived_ns
