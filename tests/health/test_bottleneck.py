@@ -31,6 +31,10 @@ def test_a_link_that_tcp_shares_unequally_is_the_syncers():
     assert bottleneck.bytes_per_s == pytest.approx(356e3, rel=0.07)
 
 
+def test_a_link_whose_shares_even_out_is_the_syncers():
+    assert find_bottleneck("drifting").bytes_per_s == pytest.approx(178e3, rel=0.12)
+
+
 def test_unequal_links_that_are_mostly_busy_at_once_are_the_learners_own():
     """They carry 71, 98, 124 and 160 kB/s, under a quorum of 1."""
     assert find_bottleneck("own") is None

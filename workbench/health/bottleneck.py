@@ -21,7 +21,9 @@ LIMIT_SHARES = (0.5, 1.3)
 ERROR_MIN = 0.03
 """Relative error of a model up to which it counts as exact."""
 ERROR_RATIO = 1.4
-"""Error of a shared link over that of own links, above which it is ruled out. TCP on a shared link gives up to 1.3."""
+"""Error of a shared link over that of own links, above which it is ruled out."""
+DRIFT_MAX = 0.15
+"""Inequality of rates, and error of a shared link, that TCP causes while the learners' shares of a link even out."""
 WEIGHT_MIN = 0.03
 """Least weight of a learner on a shared link, relative to the largest."""
 FIT_ITERATIONS = 30
@@ -207,8 +209,11 @@ def _fits_own_links(passages: _Passages, shared_rates: np.ndarray) -> bool:
     shared_error = _measure_error(passages.learners, shared_rates)
     inequality = _measure_error(np.zeros_like(passages.learners), passages.rates)
     # Weights can mimic unequal links in lock step, but TCP does not hold unequal shares so steady.
-    is_exactly_unequal = own_error < ERROR_MIN and inequality > 2 * ERROR_MIN
-    return is_exactly_unequal or shared_error > ERROR_RATIO * max(own_error, ERROR_MIN)
+    if own_error < ERROR_MIN and inequality > 2 * ERROR_MIN:
+        return True
+    if max(inequality, shared_error) <= DRIFT_MAX:
+        return False
+    return shared_error > ERROR_RATIO * max(own_error, ERROR_MIN)
 
 
 def _measure_error(groups: np.ndarray, rates: np.ndarray) -> float:
