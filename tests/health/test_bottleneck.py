@@ -36,5 +36,5 @@ def test_a_link_whose_shares_even_out_is_the_syncers():
 
 
 def test_unequal_links_that_are_mostly_busy_at_once_are_the_learners_own():
-    """They carry 71, 98, 124 and 160 kB/s, under a quorum of 1."""
+    """The links carry 71, 98, 124 and 160 kB/s, under a quorum of 1."""
     assert find_bottleneck("own") is None
