@@ -157,6 +157,9 @@ class CausalIndex:
         self._own = [events.of_process(q) for q in range(self.width)]
         self.lengths = np.array([len(own) for own in self._own], np.int64)
         self._checked_slices: set[int] = set()
+        # A step of a cursor asks several times about one event.
+        self._last_past: dict[int, Ints] = {}
+        self._last_future: dict[int, Ints] = {}
 
     @cached_property
     def rows(self) -> list[Ints]:
@@ -263,14 +266,21 @@ class CausalIndex:
 
     def past(self, event: int) -> Ints:
         """Return how many events of each process (process,) happened before an event."""
-        entries = enumerate(self.clock_of(event).tolist())
-        stops = np.array([self.count_up_to(q, seq, event) for q, seq in entries], np.int64)
-        stops[self.process[event]] = self.rank(event)
-        return stops
+        stops = self._last_past.get(event)
+        if stops is None:
+            entries = enumerate(self.clock_of(event).tolist())
+            stops = np.array([self.count_up_to(q, seq, event) for q, seq in entries], np.int64)
+            stops[self.process[event]] = self.rank(event)
+            self._last_past = {event: stops}
+        return stops.copy()
 
     def future(self, event: int) -> Ints:
         """Return the place of the first event of each process (process,) that an event happened before."""
-        return np.array([self.count_unaware(q, event) for q in range(self.width)], np.int64)
+        starts = self._last_future.get(event)
+        if starts is None:
+            starts = np.array([self.count_unaware(q, event) for q in range(self.width)], np.int64)
+            self._last_future = {event: starts}
+        return starts.copy()
 
     def closed(self, stops: Ints) -> Ints:
         """Return the greatest consistent cut inside prefixes (process,)."""

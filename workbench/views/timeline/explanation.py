@@ -153,6 +153,7 @@ def build_cone(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
     index = index_of(tape)
     tables = tables_of(tape)
     past_counts = index.past(event)  # by process, how many of its events lie in the past
+    future_starts = index.future(event)  # by process, the place of its first event in the future
 
     def to_seconds(time_ns: int) -> float:
         return round(float(tables.since_began(time_ns)), TIME_DECIMALS)
@@ -167,7 +168,7 @@ def build_cone(tape: xr.DataTree, event: int, depth: int = 0) -> EventCone:
         past_until_s = None
         if past_count > 0:
             past_until_s = to_seconds(events.until_ns(past_count - 1))
-        future_start = index.count_unaware(process, event)  # the place of its first event in the causal future
+        future_start = int(future_starts[process])
         future_from_s = None
         if future_start < len(events):
             future_from_s = to_seconds(events.until_ns(future_start))
