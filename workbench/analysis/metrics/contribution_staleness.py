@@ -14,7 +14,7 @@ from workbench.analysis.metrics.learner_staleness import (
     DecidedWork,
     LearnerStaleness,
     average_finite_values,
-    summarize_learner,
+    summarize_by_learner,
 )
 from workbench.analysis.tables import NS, Tables, at_rows, last_before, once
 from workbench.protocol.records import FIRST_LEARNER, Kind
@@ -182,7 +182,7 @@ def summarize_learners(tables: Tables) -> list[LearnerStaleness]:
     work = read_all_decided_work(tables)
     merges_s = tables.since_began(tables.merged_ns)
     fragments = len(tables.sizes)
-    return [summarize_learner(work, learner, merges_s, fragments) for learner in range(tables.learners)]
+    return summarize_by_learner(work, range(tables.learners), merges_s, fragments)
 
 
 def average_contributions(tables: Tables) -> dict[str, float]:

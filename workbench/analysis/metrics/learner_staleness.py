@@ -1,5 +1,6 @@
 """Staleness of one learner's work, merged and dropped. Tapes, timelines and the live page all summarise it here."""
 
+from collections.abc import Sequence
 from typing import NamedTuple, TypedDict
 
 import numpy as np
@@ -73,8 +74,10 @@ def average_finite_values(values: Array) -> float | None:
     return float(finite_values.sum() / len(finite_values))
 
 
-def summarize_learner(work: DecidedWork, learner: int, merges_s: Array, fragments: int) -> LearnerStaleness:
-    """Return the mean staleness of a learner in a stretch of a run, and whether its work still arrives.
+def summarize_by_learner(
+    work: DecidedWork, learners: Sequence[int], merges_s: Array, fragments: int
+) -> list[LearnerStaleness]:
+    """Return the mean staleness of each learner in a stretch of a run, and whether its work still arrives.
 
     Each contribution counts once, whatever its tokens. One of unknown staleness is counted, but enters no mean.
 
@@ -82,7 +85,16 @@ def summarize_learner(work: DecidedWork, learner: int, merges_s: Array, fragment
     merges_s: (merge,), times of all merges in that stretch, from the start of training
     fragments: number of fragments of the model
     """
-    learner_work = work.select(np.flatnonzero(work.learner == learner))
+    work = work.select(np.argsort(work.learner, kind="stable"))
+    starts = np.searchsorted(work.learner, learners, side="left").tolist()
+    stops = np.searchsorted(work.learner, learners, side="right").tolist()
+    return [
+        _summarize_learner(work.select(slice(start, stop)), learner, merges_s, fragments)
+        for learner, start, stop in zip(learners, starts, stops, strict=True)
+    ]
+
+
+def _summarize_learner(learner_work: DecidedWork, learner: int, merges_s: Array, fragments: int) -> LearnerStaleness:
     merged_staleness = learner_work.merged_staleness
     dropped_staleness = learner_work.dropped_staleness
     return LearnerStaleness(

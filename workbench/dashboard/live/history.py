@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from workbench.analysis.metrics.learner_staleness import LearnerStaleness, summarize_learner
+from workbench.analysis.metrics.learner_staleness import LearnerStaleness, summarize_by_learner
 from workbench.analysis.metrics.live_goodput import WINDOW_S, GoodputTracker
 from workbench.analysis.metrics.rounds import FEWEST
 from workbench.config import RunConfig
@@ -205,7 +205,7 @@ class RunHistory:
         merges = self.merges.list_since(start_s)
         work = self.staleness.collect_work(merges, (start_s, now_s), origin_s)
         merges_s = np.array([merge.time_s - origin_s for merge in merges])
-        return [summarize_learner(work, learner, merges_s, fragments) for learner in sorted(self.merges.members)]
+        return summarize_by_learner(work, sorted(self.merges.members), merges_s, fragments)
 
     def summarize_recent_merges(self, now_s: float) -> MergeStats | None:
         """Summarize the merges of the last `WINDOW_S` seconds, or the last few of a slow run; None without any."""

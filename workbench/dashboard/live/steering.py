@@ -273,4 +273,6 @@ class SettingSelect:
             return
         self._pending_change = None
         self._choice = self._find_choice_in_force()
-        self.widget.param.update(options=labelled(self._options_of(settings)), value=self._choice)
+        options = labelled(self._options_of(settings))
+        if (options, self._choice) != (self.widget.options, self.widget.value):  # param compares far more slowly
+            self.widget.param.update(options=options, value=self._choice)
