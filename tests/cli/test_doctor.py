@@ -167,7 +167,8 @@ def test_the_compiler_says_what_a_learner_needs() -> None:
     assert 0.0001 < float(doctor.diagnose_step_memory(config).value.partition(" GB")[0]) < 0.1
 
 
-def test_the_step_lowers_the_loss_of_an_untrained_model():
+def test_the_step_lowers_the_loss_of_an_untrained_model(tmp_path, monkeypatch):
+    shadow_package("sitecustomize", "print('a line without an end', end='')", tmp_path, monkeypatch)
     devices, finding = trial_step.try_training_step()
     assert "platform cpu" in devices.value
     before, after = map(float, re.findall(r"\d+\.\d+", finding.value))

@@ -115,6 +115,7 @@ def main() -> int:
     losses = f"loss {float(loss_before):.3f} to {float(loss_after):.3f}"
     if not loss_after < loss_before:
         raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")
+    print()  # the user's sitecustomize or a library may have begun a line
     print(json.dumps([diagnose_devices(), Diagnostic(NAME, losses)]))
     return 0
 
