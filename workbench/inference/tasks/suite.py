@@ -137,6 +137,8 @@ class TaskSuite:
             reason = " ".join(f"{type(error).__name__}: {error}".split())
             if isinstance(error, StopIteration):  # from the library datasets, which takes the first table of a file
                 reason += " is its data file empty?"
+            if isinstance(error, OverflowError):  # lm-eval takes the exponential of a whole target's loss
+                reason += "; the perplexity of long targets can exceed 1e308, so leave it out of the metric_list"
             raise ConfigError(f"the task {self.name} {failure}: {reason:.500}", code=code, key=self.name) from error
 
 
