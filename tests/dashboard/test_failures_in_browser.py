@@ -47,8 +47,8 @@ def test_a_page_whose_import_fails_shows_the_cause(break_import, browser, tmp_pa
     break_import("holoviews")
     tab = Tab(browser)
     with control_link("workbench serve", tmp_path) as (port, link):
-        tab.page.goto(f"{link}&page=new")
-        text = alert_text(tab, pictures, "new")
+        tab.page.goto(f"{link}&page=simulator")
+        text = alert_text(tab, pictures, "simulator")
         assert f"ImportError: {CAUSE}" in text and "numba" in text
 
         tab.page.goto(f"{link}&page=replay&run={DEMO.name}&event=700&tab=curves")  # drawn later, in a thread
