@@ -16,7 +16,7 @@ from workbench.utils.interpreter import python_command
 NAME = "training step"
 MODEL = {"layers": 1, "width": 16, "heads": 2, "kv_heads": 1, "mlp": 32, "seq_len": 16}
 FURTHER_MODULES = ("workbench.tape.recorder", "orbax.checkpoint")
-"""What a run loads only later: Icechunk and Zarr for its tape, and Orbax for exports and checkpoints of format 1."""
+"""Modules that a run loads later: Icechunk and Zarr for its tape, and Orbax for exports and checkpoints of format 1."""
 LEARNING_RATE = 1e-2
 STEP_LIMIT_S = 600.0
 JAX_VARIABLES = ("XLA_FLAGS", "JAX_PLATFORMS")

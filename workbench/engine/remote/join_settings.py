@@ -1,4 +1,4 @@
-"""What ``workbench learner`` hands to the process that it turns into, without the imports of a learner."""
+"""The settings that ``workbench learner`` hands to the process that it turns into, without a learner's imports."""
 
 import os
 import sys
