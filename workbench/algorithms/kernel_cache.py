@@ -13,7 +13,7 @@ class KernelCache(FunctionCache):
     """Cache that starts only Numba's runtime before it loads a kernel.
 
     Numba's own first imports the implementations of all that it can compile, and SciPy's linear algebra with them.
-    That is three quarters of the time until a process's first merge. A kernel that is not cached still gets them.
+    That takes longer than loading all kernels of a merge. A kernel that is not cached still gets them.
     """
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:

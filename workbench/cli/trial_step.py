@@ -30,7 +30,8 @@ def try_training_step() -> list[Diagnostic]:
     environment = child_environment()
     process = _run_step_process(environment)
     if process.returncode == 0:
-        return [Diagnostic(*fields) for fields in json.loads(process.stdout.splitlines()[-1])]
+        answer = process.stdout.splitlines()[-1]
+        return [Diagnostic(**fields) for fields in json.loads(answer)]
 
     errors = ERROR_LINE.findall(process.stderr)
     cause = errors[-1] if errors else f"the process ended with {child.how_ended(process.returncode)}"
@@ -116,7 +117,8 @@ def main() -> int:
     if not loss_after < loss_before:
         raise ArithmeticError(f"the step did not lower the loss of its own batch: {losses}")
     print()  # the user's sitecustomize or a library may have begun a line
-    print(json.dumps([diagnose_devices(), Diagnostic(NAME, losses)]))
+    diagnostics = [diagnose_devices(), Diagnostic(name=NAME, value=losses)]
+    print(json.dumps([diagnostic._asdict() for diagnostic in diagnostics]))
     return 0
 
 
