@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
 _install_log_handler()
 
-__version__ = "0.32.0"
+__version__ = "0.33.0"
 _IMPORTED_NS = time.time_ns()
 """A source file that is newer may differ from the module that this process runs [Unix time, ns]."""
 
