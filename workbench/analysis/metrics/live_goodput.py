@@ -144,10 +144,10 @@ class GoodputTracker:
         """Return a learner's work between two times, with that of each step spread evenly over its length."""
         useful_s = 0.0
         tokens = 0.0
-        for step in self._steps[learner]:
+        for step in reversed(self._steps[learner]):
             # Every tick of the live page comes here for every step, and few steps cross an edge of the window.
             if step.end_s <= start_s:
-                continue
+                break
             if not stops and start_s <= step.start_s < step.end_s <= end_s:
                 useful_s += step.useful_s
                 tokens += step.tokens

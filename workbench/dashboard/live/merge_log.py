@@ -40,6 +40,7 @@ class LiveMerge(NamedTuple):
     ready_s, quorum_s: when the first learner was ready for it, and when its quorum was
     captured_s: when each of ``learners`` captured its contribution; NaN if that was not recorded
     staleness: of each of those contributions [versions]
+    staleness_max: the largest of them; None without any
     grace_s: length of its grace window
     reported: learner, weight and local steps of each contribution, if the merge rule has reported its weights
     is_rule_silent: whether the rule may have left contributions out without reporting it
@@ -55,6 +56,7 @@ class LiveMerge(NamedTuple):
     learners: tuple[int, ...]
     captured_s: tuple[float, ...]
     staleness: tuple[int, ...]
+    staleness_max: int | None
     absences: tuple[Absence, ...]
     grace_s: float
     reported: tuple[tuple[int, float, int], ...] = ()
@@ -261,6 +263,7 @@ class MergeLog:
 
         rule_weights = rule_weight_by_learner(detail)
         steps = dict(zip(detail["learners"], detail.get("c_steps", ()), strict=False))
+        staleness = _measure_staleness(record, learners)
         merge = LiveMerge(
             row=self.count,
             time_s=detail.get("merge_ns", record.time_ns) / 1e9,
@@ -270,7 +273,8 @@ class MergeLog:
             version=record.version,
             learners=learners,
             captured_s=tuple(captured_s),
-            staleness=_measure_staleness(record, learners),
+            staleness=staleness,
+            staleness_max=max(staleness, default=None),
             absences=tuple(absences),
             grace_s=(detail.get("grace_ns", 0) - detail.get("quorum_ns", 0)) / 1e9,
             reported=tuple((learner, weight, steps[learner]) for learner, weight in rule_weights.items()),

@@ -1,7 +1,7 @@
 """Controls beside "why": the actions that apply to the chosen learner, the grace window and the merge rule."""
 
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from workbench.config import RunConfig
@@ -111,6 +111,7 @@ def actions_for(learner: LearnerProcessStatus) -> list[str]:
     return actions
 
 
+@lru_cache(maxsize=64)  # each update of the page shows the same few
 def action_button(name: str, learner: int) -> str:
     action = ACTIONS[name]
     text = f"{name} L{learner}"

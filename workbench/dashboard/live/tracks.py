@@ -141,7 +141,7 @@ def _collect_series(merges: Sequence[LiveMerge]) -> MergeSeries:
         time_s=np.array([merge.time_s for merge in merges], float),
         learner_count=np.array([len(merge.learners) for merge in merges], int),
         missing_count=np.array([len(merge.absences) for merge in merges], int),
-        staleness=np.array([max(merge.staleness, default=math.nan) for merge in merges], float),
+        staleness=np.array([merge.staleness_max for merge in merges], float),
     )
 
 
@@ -167,11 +167,11 @@ def _describe_merges(merges: Sequence[LiveMerge], origin_s: float, explained: in
         reasons[index] = explain_absences(drawn[index], origin_s)
     track: MergeTrack = {
         "number": [merge.row for merge in drawn],
-        "t": [round(merge.time_s - origin_s, TIME_DECIMALS) for merge in drawn],
-        "quorum": [round(merge.quorum_s - origin_s, 3) for merge in drawn],
-        "grace_end": [round(merge.quorum_s + merge.grace_s - origin_s, 3) for merge in drawn],
+        "t": round_for_json([merge.time_s - origin_s for merge in drawn], TIME_DECIMALS),
+        "quorum": round_for_json([merge.quorum_s - origin_s for merge in drawn], decimals=3),
+        "grace_end": round_for_json([merge.quorum_s + merge.grace_s - origin_s for merge in drawn], decimals=3),
         "count": [len(merge.learners) for merge in drawn],
-        "staleness": [max(merge.staleness, default=None) for merge in drawn],
+        "staleness": [merge.staleness_max for merge in drawn],
         "missing": [merge.absent_learners for merge in drawn],
         "why": reasons,
     }

@@ -18,7 +18,7 @@ from workbench.protocol.syncer_status import CheckpointStatus
 from workbench.supervisor.status import MirrorStatus, RunStatus, count_spent
 from workbench.utils import formatting
 from workbench.views import tape_text
-from workbench.views.markup import html, join, table_cell, table_row
+from workbench.views.markup import html, join
 from workbench.views.page_parts import KeyFigure
 from workbench.views.run_heading import describe_processed
 from workbench.views.staleness_text import staleness_html
@@ -369,10 +369,14 @@ def learners_html(cells: Sequence[LearnerCell]) -> str:
     """Return a row for each learner: its state, its numbers, and its faults and restarts."""
     rows = []
     for cell in cells:
-        label = html(t"<b>{cell['label']}</b>")
-        state = html(t'<span aria-hidden="true" style="color:{cell["colour"]}">{cell["sign"]}</span> {cell["word"]}')
-        rows.append(table_row(label, state, cell["numbers"], table_cell(cell["note"], "long")))
+        state = _render_state_cells(cell["label"], cell["colour"], cell["sign"], cell["word"])
+        rows.append(html(t'<tr>{state}<td>{cell["numbers"]}</td><td class="long">{cell["note"]}</td></tr>'))
     return style.table("learners", (), rows, "learners")
+
+
+@lru_cache(maxsize=1024)  # states change rarely
+def _render_state_cells(label: str, colour: str, sign: str, word: str) -> str:
+    return html(t'<td><b>{label}</b></td><td><span aria-hidden="true" style="color:{colour}">{sign}</span> {word}</td>')
 
 
 def recent_staleness_html(rows: Sequence[LearnerStaleness]) -> str:
