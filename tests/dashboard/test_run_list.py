@@ -30,6 +30,7 @@ from workbench.dashboard.start.run_list import (
     pace_like,
     summary,
 )
+from workbench.dashboard.start.run_scan import RunScan
 from workbench.dashboard.start.run_settings import differing
 from workbench.dashboard.start.run_table import RunTable
 from workbench.dashboard.urls import PageAddress
@@ -144,7 +145,8 @@ def test_a_saved_what_if_names_its_parent_and_the_filter_finds_it(tmp_path: Path
     parent = made(tmp_path / "first", [6.0, 3.0])
     made(tmp_path / "other", [6.0, 3.1], header={"parent": {"run_id": "id", "path": str(parent)}})
     with closing(Site(RunDirectories([tmp_path]), new_access())) as site:
-        table = RunTable(Session(site, "view", "", PageAddress(find="what-if")), site.folders.names(), ())
+        session = Session(site, "view", "", PageAddress(find="what-if"))
+        table = RunTable(session, RunScan(session), ())
     assert table.listed == [f"{tmp_path.name}/other"]
     assert table.widget.value["differs"][0].startswith("what-if of first")
 
@@ -153,7 +155,7 @@ def test_the_form_for_name_and_note_opens_again_after_a_reload(tmp_path: Path) -
     create_run_folder(tmp_path / "first", to_toml(CONFIG))
     with closing(Site(RunDirectories([tmp_path]), new_access())) as site:
         session = Session(site, "control", "", PageAddress())
-        table = RunTable(session, site.folders.names(), ())
+        table = RunTable(session, RunScan(session), ())
         actions = RunActions(session, table, Browser())
         actions.form.on_message({"values": {"note": "half a"}, "restored": {"run": f"{tmp_path.name}/first"}})
     assert (actions.form.visible, actions.form.again, table.selected) == (True, 0, [f"{tmp_path.name}/first"])

@@ -25,6 +25,7 @@ from workbench.dashboard.components.widgets import COMMON, Browser, take_command
 from workbench.dashboard.replay.exports import code_of_comparison
 from workbench.dashboard.session import Session, opening
 from workbench.dashboard.start.page import runs_card
+from workbench.dashboard.start.run_scan import RunScan
 from workbench.dashboard.study.figure_card import FigureCard
 from workbench.dashboard.urls import COMPARE, RUNS_MAX
 from workbench.views.markup import html
@@ -66,7 +67,7 @@ def make(session: Session) -> Any:
     if len(asked) < 2:
         browser = Browser()
         intro = html(t"<h2>Compare runs</h2><p>Tick two or more. The first is the baseline.</p>")
-        table = runs_card(session, browser, session.site.folders.names(), asked)
+        table = runs_card(session, browser, RunScan(session), asked)
         return style.page(session.header("compare"), style.card(intro), table, browser)
     names = asked[:RUNS_MAX]
     site = session.site

@@ -9,29 +9,26 @@ from workbench.dashboard.folders import DEMO
 from workbench.dashboard.session import Session
 from workbench.dashboard.start.live_start import LiveStart
 from workbench.dashboard.start.run_actions import RunActions
+from workbench.dashboard.start.run_scan import RunScan
 from workbench.dashboard.start.run_table import RunTable
 from workbench.dashboard.start.study_list import StudyList
 from workbench.dashboard.start.welcome import INTRODUCTION, maps_pane, scenes_pane
-from workbench.dashboard.study.finding import Study, find_studies
 from workbench.dashboard.urls import NEW, REPLAY
 from workbench.views.markup import html
 
 
 def make(session: Session) -> Any:
-    names = session.site.folders.names()
+    scan = RunScan(session, with_studies=True)
     browser = Browser()
-    studies = find_studies(session.site, names)
-    study_list = StudyList(session, studies)
-    is_empty = all(_is_demo(session, name) for name in names) and not studies
-    top = _build_welcome(session, browser, names, is_empty)
+    study_list = StudyList(session, scan)
+    is_empty = all(_is_demo(session, name) for name in scan.names) and not scan.studies
+    top = _build_welcome(session, browser, scan.names, is_empty)
     study_list.start()
-    runs = runs_card(session, browser, names, studies=studies)
+    runs = runs_card(session, browser, scan)
     return style.page(session.header(), *top, study_list.card, runs, browser)
 
 
-def runs_card(
-    session: Session, browser: Browser, names: list[str], ticked: Sequence[str] = (), studies: list[Study] | None = None
-) -> Any:
+def runs_card(session: Session, browser: Browser, scan: RunScan, ticked: Sequence[str] = ()) -> Any:
     """Return the table of runs, from which some can be chosen to be compared.
 
     Parameters
@@ -39,19 +36,18 @@ def runs_card(
     session : Session
     browser : Browser
         Sends the clicks on the table and its buttons.
-    names : list of str
-        The runs, the newest first.
+    scan : RunScan
+        Finds the runs, and is started here.
     ticked : sequence of str
         Those that are selected at first.
-    studies : list of Study, optional
-        The studies of these runs. If given, the runs of studies are listed only while there is a filter.
     """
-    if not names:
+    scan.start()
+    if not scan.names:
         where = session.site.folders.description
         hint = f"No runs in {where} yet. Start one from the start page, or run"
         code = html(t"<code>workbench train --preset lab-4 --out runs/first</code>")
         return style.card(html(t"<h2>Runs</h2><p>{hint}<br>{code}</p>"))
-    table = RunTable(session, names, ticked, studies)
+    table = RunTable(session, scan, ticked)
     actions = RunActions(session, table, browser)
     table.start()
 

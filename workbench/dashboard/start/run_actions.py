@@ -116,7 +116,7 @@ class RunActions:
                 await action()
             except (ConfigError, TapeError, OSError) as error:
                 style.show_banner(self.message, str(error), bad=True)
-            await self._table.refresh()
+            await self._table.scan.refresh()
 
         if self._session.may_control:
             self._session.host.soon(run)

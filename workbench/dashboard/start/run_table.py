@@ -27,8 +27,9 @@ from workbench.dashboard.start.run_list import (
     open_result_cache,
     summaries,
 )
+from workbench.dashboard.start.run_scan import RunScan
 from workbench.dashboard.start.run_settings import differing
-from workbench.dashboard.study.finding import Study, find_parents, find_studies, lineage_of
+from workbench.dashboard.study.finding import Study, find_parents, lineage_of
 from workbench.dashboard.urls import LIVE, LONGEST, NEW, REPLAY
 from workbench.errors import ConfigError
 from workbench.exporters.api import guarded
@@ -43,8 +44,6 @@ PART_S = 0.5
 """Time for reading runs between later additions [s]."""
 GOODPUT_MAX = 40
 """Most runs whose goodput is shown, the newest: it takes reading their whole tape."""
-EVERY_MS = 5000
-"""Interval between checks of running and new runs [ms]."""
 PAGE_SIZE = 20
 DIFFERS_MAX = 120
 """Most characters of the differing settings in a row; the filter and the CSV file know all."""
@@ -143,6 +142,16 @@ def _configure_column(key: str) -> dict[str, Any]:
     return options
 
 
+def _list_outdated(shown: Mapping[Path, RunSummary]) -> list[Path]:
+    """Return the runs whose files may say more than their summaries."""
+    outdated = []
+    for path, run in shown.items():
+        is_running = run.state in (RUNNING, STARTING) or is_active(path)
+        if is_running or run.changed_s != changed_s(path) or run.note != read_note(path):
+            outdated.append(path)
+    return outdated
+
+
 def _list_members(studies: list[Study]) -> set[str]:
     return {name for study in studies for name in study.members}
 
@@ -152,19 +161,17 @@ class RunTable:
 
     paths: of the runs by name, the newest first
     selected: names in the order of selection; the first is the reference of a comparison
-    studies: those of these runs; if given, the runs of studies are listed only while there is a filter
+    scan: finds the runs; those of its studies are listed only while there is a filter
     changed: called after the selection or the runs have changed
     """
 
-    def __init__(
-        self, session: Session, names: list[str], selected: Sequence[str], studies: list[Study] | None = None
-    ) -> None:
+    def __init__(self, session: Session, scan: RunScan, selected: Sequence[str]) -> None:
         pn.extension("tabulator")
         self._session = session
-        self._folds_studies = studies is not None
-        self._folded = _list_members(studies or [])
+        self.scan = scan
+        self._folded = _list_members(scan.studies)
         self.paths: dict[str, Path] = {}
-        self._update_paths(sorted(names, key=lambda name: name not in selected))
+        self._update_paths(sorted(scan.names, key=lambda name: name not in selected))
         self.runs = summaries(self.paths.values(), FIRST_S)
         self.selected = [name for name in selected if name in self.paths]
         self.changed: Callable[[], None] = lambda: None
@@ -210,7 +217,7 @@ class RunTable:
 
     def start(self) -> None:
         pn.state.onload(self._fill)
-        self._session.host.every(self.refresh, EVERY_MS)
+        self.scan.listeners.append(self._read_changed_runs)
         pn.state.on_session_destroyed(lambda _: setattr(self, "_closed", True))
 
     def summary(self, name: str) -> RunSummary:
@@ -230,27 +237,14 @@ class RunTable:
         kept = {name: path for name, path in self.paths.items() if name in present}
         self.paths = new | kept
 
-    def _find_folded(self, names: list[str]) -> set[str]:
-        """Return the runs that are listed only while there is a filter."""
-        if not self._folds_studies:
-            return set()
-        return _list_members(find_studies(self._session.site, names))
-
-    def _is_outdated(self, name: str) -> bool:
-        run = self.summary(name)
-        path = self.paths[name]
-        if self.is_running(name) or is_active(path):
-            return True
-        return run.changed_s != changed_s(path) or run.note != read_note(path)
-
-    async def refresh(self) -> None:
+    async def _read_changed_runs(self) -> None:
         """Read the runs that are new, running, written to, or annotated."""
         site = self._session.site
-        names = await wrap_future(site.tape_pool.submit(site.folders.names))
-        self._folded = await wrap_future(site.tape_pool.submit(self._find_folded, names))
-        self._update_paths(names)
+        self._folded = _list_members(self.scan.studies)
+        self._update_paths(self.scan.names)
         self.selected = [name for name in self.selected if name in self.paths]
-        outdated = [path for name, path in self.paths.items() if self._is_outdated(name)]
+        shown = {path: self.summary(name) for name, path in self.paths.items()}
+        outdated = await wrap_future(site.tape_pool.submit(_list_outdated, shown))
         while not self._closed:
             read = await wrap_future(site.tape_pool.submit(summaries, outdated, PART_S))
             self.runs |= read
@@ -261,7 +255,7 @@ class RunTable:
                 break
 
     async def _fill(self) -> None:
-        await self.refresh()
+        await self._read_changed_runs()
         await wrap_future(self._session.site.tape_pool.submit(open_result_cache().write))
         ended = []
         for name, path in self.paths.items():

@@ -7,8 +7,8 @@ import panel as pn
 
 from workbench.dashboard.components import style
 from workbench.dashboard.session import Session
-from workbench.dashboard.start.run_table import EVERY_MS
-from workbench.dashboard.study.finding import Study, find_studies
+from workbench.dashboard.start.run_scan import RunScan
+from workbench.dashboard.study.finding import Study
 from workbench.dashboard.urls import STUDY
 from workbench.errors import ConfigError
 from workbench.reporting.finding import Finding
@@ -73,9 +73,9 @@ def _render_caveats(findings: list[Finding]) -> str:
 class StudyList:
     """A card of the server's studies, hidden while there is none."""
 
-    def __init__(self, session: Session, studies: list[Study]) -> None:
+    def __init__(self, session: Session, scan: RunScan) -> None:
         self._session = session
-        self._studies = studies
+        self._scan = scan
         self._rows: dict[str, _StudyRow] = {}
         self._read_states: dict[str, tuple[Any, ...]] = {}  # the `Study.state` in which each row was read
         self._table = style.pane("")
@@ -83,13 +83,12 @@ class StudyList:
         self._show()
 
     def start(self) -> None:
-        pn.state.onload(self.refresh)
-        self._session.host.every(self.refresh, EVERY_MS)
+        pn.state.onload(self._read_changed_studies)
+        self._scan.listeners.append(self._read_changed_studies)
 
-    async def refresh(self) -> None:
+    async def _read_changed_studies(self) -> None:
         site = self._session.site
-        self._studies = await wrap_future(site.tape_pool.submit(lambda: find_studies(site, site.folders.names())))
-        for study in self._studies[:READ_MAX]:
+        for study in self._scan.studies[:READ_MAX]:
             state = study.state
             if self._read_states.get(study.name) != state:
                 self._rows[study.name] = await wrap_future(site.tape_pool.submit(_read_row, study))
@@ -99,7 +98,7 @@ class StudyList:
 
     def _show(self) -> None:
         rows = []
-        for number, study in enumerate(self._studies):
+        for number, study in enumerate(self._scan.studies):
             placeholder = "…" if number < READ_MAX else ""
             question, verdict, progress = self._rows.get(study.name, _StudyRow.unread(study, placeholder))
             study_url = self._session.link(STUDY, study.name)
