@@ -19,7 +19,7 @@ from workbench.host.worker_pool import WorkerDied
 from workbench.replay.environment import recorded_workload
 from workbench.replay.what_if.plan import WhatIfPlan
 from workbench.sweeps.inputs import devices_of
-from workbench.sweeps.recording import is_fresh
+from workbench.sweeps.recording import has_current_software
 from workbench.sweeps.runner import TrainingTask, run_tasks
 from workbench.sweeps.workers import SweepWorkers
 from workbench.tape.run_files import folder_of
@@ -163,8 +163,9 @@ def _place_workers(
 
     workers.place([workload], "an effect", tasks=count_arms(tasks))
     has_one_core_and_no_accelerator = usable_cores() == 1 and not available(workload.config)
-    # There a worker would only add the time of its start, unless this process may have loaded outdated code.
-    if has_one_core_and_no_accelerator and is_fresh(list(collect_custom_sources(tasks))):
+    # There a worker would only add the time of its start. But what custom parts read is tracked by an audit hook, which
+    # could never be removed from the caller's process.
+    if has_one_core_and_no_accelerator and not collect_custom_sources(tasks) and has_current_software():
         workers.placement = workers.placement._replace(workers=0)
 
 

@@ -95,10 +95,9 @@ def tracking(sources: Sequence[str]) -> Iterator[None]:
         yield
 
 
-def is_fresh(sources: Sequence[str]) -> bool:
-    """Return whether this process is known to compute with these custom parts as a new one would."""
-    has_imported = any(_loaded_imports(source) for source in sources)
-    return not has_imported and not changed_inputs(loaded_software() | (read_tracker().digests() if sources else {}))
+def has_current_software() -> bool:
+    """Return whether this process is known to compute with the built-in parts as a new one would."""
+    return not changed_inputs(loaded_software())
 
 
 @functools.cache
