@@ -190,6 +190,13 @@ def why_unused(with_install: bool = True) -> str:
     return f"JAX has no plugin for it{remedy}"
 
 
+def demands_missing_gpu() -> bool:
+    """Return whether ``JAX_PLATFORMS`` allows only CUDA on a host without it, where JAX fails without a message."""
+    if user_environment().get("JAX_PLATFORMS") != CUDA:
+        return False
+    return not installed() and not any((DEV / node).exists() for node in NVIDIA_CONTROL_NODES)
+
+
 @cache
 def why_unlisted() -> str:
     """Return why no accelerator is listed on a host that shows signs of one, else ""."""

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+from functools import partial
 
 import pytest
 
@@ -14,7 +15,7 @@ from workbench.engine.launch import launch
 from workbench.engine.processes.device_slots import DeviceSlots
 from workbench.host import accelerators, claims
 from workbench.supervisor.events import REMOVED, ManagedProcess
-from workbench.training.devices import placement
+from workbench.training.devices import placement, process_setup
 from workbench.training.devices.environment import DETERMINISTIC, PREALLOCATE, is_deterministic, package_version
 from workbench.training.devices.placement import placement_line
 from workbench.training.devices.process_setup import FRACTION, process_variables
@@ -396,6 +397,20 @@ def test_gpus_that_nvidia_smi_does_not_list_are_counted_by_their_nodes(host, mon
     assert [cause in finding.note for finding in doctor.check_hardware(tmp_path) if finding.note] == [True]
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "GPU-7def")
     assert [device.id for device in accelerators.usable()] == ["GPU-7def"]
+
+
+def test_cuda_alone_is_refused_by_name_on_a_host_without_a_gpu(host, monkeypatch):
+    host("tpu", 0)
+    monkeypatch.setenv("JAX_PLATFORMS", "cuda")
+    monkeypatch.setattr(process_setup, "device_used", lambda: False)
+    for start in (placement_line, partial(process_setup.prepare_process, role=process_setup.LEARNER)):
+        with pytest.raises(ConfigError) as refusal:
+            start(tiny(2).set({"machine.threads": None}))
+        assert (refusal.value.code, refusal.value.key) == ("conflict", "JAX_PLATFORMS")
+
+    assert placement_line(tiny(2).set({"machine.accelerator": "cpu"})) == ""
+    monkeypatch.setenv("JAX_PLATFORMS", "cuda,cpu")
+    assert placement_line(tiny(2)) == ""
 
 
 @pytest.mark.parametrize(("kind", "wanted", "cause"), [("cuda", "gpu", "PATH"), ("tpu", "tpu", "0x00ff")])

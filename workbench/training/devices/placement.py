@@ -18,6 +18,7 @@ from workbench.host.accelerators import (
     TPU,
     Accelerator,
     are_exclusive,
+    demands_missing_gpu,
     identity_of,
     numbering_trouble,
     plugin_trouble,
@@ -64,6 +65,13 @@ def check_accelerator(config: RunConfig) -> None:
     if wanted in ("gpu", TPU) and not (devices and (devices[0].platform == TPU) == (wanted == TPU)):
         reason = why_unused() or why_unlisted() or "this host has none; allowed here: machine.accelerator = auto"
         raise ConfigError(f"machine.accelerator = {wanted}: {reason}", code="conflict", key="machine.accelerator")
+
+
+def check_platforms(config: RunConfig) -> None:
+    """Raise `ConfigError` if ``JAX_PLATFORMS`` leaves JAX no device on this host."""
+    if config.machine.accelerator != "cpu" and demands_missing_gpu():
+        line = "JAX_PLATFORMS=cuda, but this host has no NVIDIA GPU; unset it to compute on the CPU"
+        raise ConfigError(line, code="conflict", key="JAX_PLATFORMS")
 
 
 def check_slice(hosts: int) -> None:
@@ -397,6 +405,7 @@ def placement_line(config: RunConfig, among: AcceleratorGroup = ()) -> str:
     `ConfigError` if the settings ask for what the host cannot give.
     """
     check_accelerator(config)
+    check_platforms(config)
     devices = available(config)
     text = config.machine.devices
     if not devices:

@@ -53,6 +53,7 @@ from workbench.training.devices.placement import (
     available,
     await_exclusive,
     check_accelerator,
+    check_platforms,
     check_slice,
     claim_for_learner,
     claim_group,
@@ -121,6 +122,8 @@ def prepare_process(
 
     was_on_cpu = _agreed(recorded, "device_kind") == "cpu"
     is_first_use = not device_used()
+    if is_first_use and not was_on_cpu:
+        check_platforms(config)
     if is_first_use and computes_for_all:
         work = Work.VIRTUAL if role == VIRTUAL else Work.WHAT_IF
         _place_this_process(Workload(config, work, sizes, was_on_cpu))
