@@ -19,7 +19,7 @@ from workbench.config.groups import UntilConfig
 from workbench.config.layouts import has_unequal_layouts, list_uniform_runs, make_all_like
 from workbench.config.length import is_limit
 from workbench.config.requirements import has_rows
-from workbench.config.schema import RunConfig
+from workbench.config.schema import WITH_MOMENTUM, RunConfig
 from workbench.config.sizes import ModelSizes, activation_bytes, opt_state_bytes, sizes_of, slots_needed
 from workbench.host.cores import MODEL, parse_mesh, size_of
 
@@ -84,8 +84,6 @@ JOURNAL_RESERVE_BYTES = 2_000_000
 """Disk space that checkpoints leave free for the next writes of journal and tape."""
 CHECKPOINTS_MIN = 2
 """Checkpoints that a disk must hold: older ones make room for the next, but never the last."""
-WITH_MOMENTUM = ("nesterov", "heavy_ball", "momentum_lookahead")
-"""Outer optimisers with a vector of state."""
 TRAINING = (Work.REAL, Work.SYNCER, Work.VIRTUAL)
 """Work that keeps the merged weights and the checkpoints of a run."""
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tests.messages import assert_mentions
+from workbench.engine.remote.foreground_loop import AWAY_FOR_S, LOG_EVERY_S, ForegroundLoop
 from workbench.engine.remote.handshake import NamedTimeout
-from workbench.engine.remote.standalone_learner import AWAY_FOR_S, LOG_EVERY_S, ForegroundLoop
 
 
 class Driver:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.engine.real_runs import GUARD_S
 from tests.virtual.test_hangs import STEP_S, build_world
-from workbench.engine.syncer import process as syncer_process
+from workbench.engine.syncer import handshake_responder
 from workbench.engine.transport.frames import RunInfoRequest
 from workbench.engine.watchdog.ending import HANG_SIGNAL
 from workbench.protocol.settings import SECOND
@@ -41,12 +41,12 @@ def test_the_sidecar_ends_a_process_that_holds_the_gil_and_its_worker_ends_too()
 
 
 def test_the_syncer_tells_each_later_process_how_long_a_step_takes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(syncer_process, "claims_of_header", lambda config, header: {})
+    monkeypatch.setattr(handshake_responder, "claims_of_header", lambda config, header: {})
     world = build_world()
     header = {"run_id": "run", "fingerprint": {}}
-    first, restarted = (syncer_process.HandshakeResponder(Mock(keys=""), world.config, header) for _ in range(2))
+    first, restarted = (handshake_responder.HandshakeResponder(Mock(keys=""), world.config, header) for _ in range(2))
 
-    def ask(responder: syncer_process.HandshakeResponder) -> float:
+    def ask(responder: handshake_responder.HandshakeResponder) -> float:
         facts = responder.facts(RunInfoRequest(1, {}), world.syncer.machine.state, Mock(), world.now)
         return facts.step_ns / SECOND
 
