@@ -20,6 +20,7 @@ from workbench.importers.notation import NO_NOTATION, Notation
 from workbench.importers.ordering import LogHistory, LogLines, ReplicaSteps, build_history
 from workbench.importers.parsers import LogFile, open_log
 from workbench.importers.records import build_records
+from workbench.importers.split_files import join_split_files, place_evaluations
 from workbench.importers.validate import LineCounts, check_files, name_replicas, read_log
 from workbench.protocol.records import Record
 from workbench.tape.errors import TapeError
@@ -173,6 +174,8 @@ def import_logs(
       if such gaps recur at a fixed number of steps.
     - Files without syncs are one replica's if each begins after the one before has ended, and at a later step than the
       first. A date without a year, as in MaxText's prefix, is taken to lie in the year before the file's date.
+    - A file whose path has ``val``, ``eval`` or ``test`` where another has ``train`` holds the evaluations of that one.
+      So does an event file without a training loss in the folder of another.
     - If regular step numbers jump and the replicas sync, the replica caught up from a peer, and did not make the
       skipped steps. If it has missed syncs meanwhile, it was down.
     - If the sync numbers of a restarted replica decrease, and then jump past their previous maximum, it trained
@@ -198,6 +201,10 @@ def import_logs(
     lines = LogLines()
     sources = _read_logs(paths, log_map, notation, lines, report)
     lines.close()
+    for number, source in enumerate(sources):
+        read_by = source.detected.log_map
+        if not (read_by.time or read_by.loss or read_by.sync):
+            place_evaluations(lines, number)
     _warn_of_doubts(sources)
 
     tokens_are = max(source.detected.log_map.tokens_are for source in sources)
@@ -239,12 +246,15 @@ def _read_logs(
     """Add the lines of all logs to ``lines``. Without a map, each log's fields are recognised first."""
     logs = [open_log(path, notation) for path in paths]
     fields = [_choose_fields(log, log_map) for log in logs]
+    replicas = name_replicas(paths)
+    if log_map is None:
+        fields, replicas = join_split_files(logs, fields, replicas)
     digests = _hash_distinct_files(paths)
 
     sources = []
     total_bytes = sum(path.stat().st_size for path in paths) or 1
     done_bytes = 0
-    for number, (log, detected, replica) in enumerate(zip(logs, fields, name_replicas(paths), strict=True)):
+    for number, (log, detected, replica) in enumerate(zip(logs, fields, replicas, strict=True)):
         log.tick = partial(_report_reading, report, log.path.name, done_bytes, total_bytes)
         counts = read_log(log, number, detected.log_map, replica, lines)
         sources.append(_LogSource(log=log, detected=detected, digest=digests[log.path], counts=counts))

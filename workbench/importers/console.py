@@ -30,6 +30,7 @@ _SIZES = {"k": 10**3, "K": 10**3, "M": 10**6, "B": 10**9, "G": 10**9}
 
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d(?:[.,]\d{1,9})?(?:Z|[+-]\d\d:?\d\d)?")
 _RANK = re.compile(r"\brank[ _=:]*(\d{1,9})\b", re.IGNORECASE)
+_EPOCH = re.compile(r"\bepoch \[?(\d{1,9})\b", re.IGNORECASE)
 _COUNTER = re.compile(
     r"\b(global step|iteration|iter|step)\s+(\d{1,3}(?:,\d{3})+(?!\d)|\d+)(?=\s*[/|,:\s])", re.IGNORECASE
 )
@@ -122,6 +123,8 @@ def parse_line(line: str) -> dict[str, Any]:
         row["time"] = time[0]
     if row.keys() <= {"step", "iter", "iteration"}:
         return {}  # a message or source code that mentions a step
+    if "step" in row and (epoch := _EPOCH.search(line)):
+        row.setdefault("epoch", int(epoch[1]))
     if (rank := find_rank(line)) is not None:
         row["rank"] = rank
     return row

@@ -33,8 +33,12 @@ SPREADSHEET_DAYS = (36_526, 53_000)
 """Day numbers of spreadsheets from the year 2000 to 2045."""
 OF_VALIDATION = "loss of validation"
 """Field for the ``loss`` of a row that is marked as one of validation, as by ``"split": "val"``."""
-_MARKS = ("split", "mode", "phase", "stage", "event", "type")
+OF_TEST = "loss of test"
+"""Likewise for a test set, whose loss stands in if the log has none of validation."""
+_MARKS = tuple(name for mark in ("split", "mode", "phase", "stage", "event", "type") for name in (mark, mark.title()))
 _VALIDATION = ("val", "valid", "validation", "eval", "evaluation")
+_FIELD_BY_MARK = {**dict.fromkeys((*_VALIDATION, "dev"), OF_VALIDATION), "test": OF_TEST}
+_HELD_OUT_LOSS = re.compile(rf"(?:^|\.| - )((?:{'|'.join(_VALIDATION)}|test)\.loss)$", re.IGNORECASE)
 _TOTALS = (
     "tokens seen",
     "n tokens seen",
@@ -106,12 +110,17 @@ _USUAL: dict[str, tuple[str, ...]] = {
         "eval loss",
         "validation loss",
         "valid loss",
+        "evaluation loss",
         "test loss",
         "validation metrics loss",
         "val loss epoch",
         "loss val",
+        "loss valid",
         "loss validation",
+        "loss eval",
         OF_VALIDATION,
+        "loss test",
+        OF_TEST,
         AFTER_LAST_STEP,
     ),
     "tokens": (
@@ -177,13 +186,38 @@ def recognise(log: LogFile) -> DetectedFields:
             f"{log.path} holds the curves of several runs ({', '.join(several[:4])}); name one in a map "
             "(--map MAP.toml; --suggest-map begins one)"
         )
+    _check_steps_count_on(log, values, fields)
     detected = _check_fields(log, values, fields)
+    if not detected.log_map.time:
+        _check_not_reversed(log, fields)
     if _may_be_day_numbers(log, values, fields, detected.log_map):
         raise TapeError(
             f"{log.path}: {fields['time']} may hold seconds, or a spreadsheet's day numbers; give time_unit = "
             '"s" or "d" in a map (--map MAP.toml; --suggest-map begins one)'
         )
     return detected
+
+
+def _check_steps_count_on(log: LogFile, values: dict[str, Any], fields: dict[str, str]) -> None:
+    """Refuse step numbers that go back at each new epoch, which would make a restart of every epoch."""
+    epoch = _find_field(values, ("epoch",))
+    if not epoch or fields["sync"]:
+        return
+    steps, epochs = _read_series(log, fields, epoch, None)
+    falls = np.diff(steps)[np.diff(np.floor(epochs)) > 0] < 0
+    if len(falls) and falls.all():
+        raise TapeError(
+            f"{log.path}: {fields['step']} begins anew with each {epoch}, which would count as a restart; expected "
+            "a field global_step that counts through all epochs"
+        )
+
+
+def _check_not_reversed(log: LogFile, fields: dict[str, str]) -> None:
+    """Refuse a log whose last step comes first. Without times to order them, every line would be a restart."""
+    steps, _ = _read_series(log, fields, fields["step"], SAMPLE)
+    changes = np.diff(steps)
+    if (changes < 0).sum() > 1 and not (changes > 0).any():
+        raise TapeError(f"{log.path}: {fields['step']} falls from line to line; sort the log by it, lowest first")
 
 
 def _may_be_day_numbers(log: LogFile, values: dict[str, Any], fields: dict[str, str], log_map: LogMap) -> bool:
@@ -452,9 +486,12 @@ def _is_in_days(times: Array) -> bool:
 
 
 def marked(row: dict[str, Any]) -> dict[str, Any]:
-    """Return a row that is marked as one of validation with its ``loss`` as `OF_VALIDATION`."""
-    if "loss" in row and any(str(row[mark]).strip().lower() in _VALIDATION for mark in _MARKS if mark in row):
-        return {**row, "loss": None, OF_VALIDATION: row["loss"]}
+    """Return a row that is marked as one of validation or test with its ``loss`` as `OF_VALIDATION` or `OF_TEST`."""
+    loss = "loss" if "loss" in row else "Loss"
+    if loss in row:
+        for mark in _MARKS:
+            if mark in row and (name := _FIELD_BY_MARK.get(str(row[mark]).strip().lower())):
+                return {**row, loss: None, name: row[loss]}
     return row
 
 
@@ -501,13 +538,23 @@ def _normalize_name(name: str) -> str:
     return re.sub(r"[^a-z0-9()%]+", " ", name.lower()).strip()
 
 
+def _find_own_name(path: str) -> str:
+    """Return the name of a field without its tables and its run. A table such as ``eval`` stays with its loss.
+
+    >>> _find_own_name("metrics.train.loss"), _find_own_name("metrics.eval.loss")
+    ('loss', 'eval loss')
+    """
+    held_out = _HELD_OUT_LOSS.search(path)
+    return _normalize_name(held_out[1] if held_out else re.split(r"\.| - ", path)[-1])
+
+
 def _find_field(values: dict[str, Any], names: Sequence[str]) -> str:
     """Return the path of the field with the first of some names, empty if the log has none.
 
     A field inside a table, or after the name of a run, goes by its own name alone, too.
     """
     paths_by_name = {_normalize_name(path): path for path in reversed(values)}
-    paths_by_own_name = {_normalize_name(re.split(r"\.| - ", path)[-1]): path for path in reversed(values)}
+    paths_by_own_name = {_find_own_name(path): path for path in reversed(values)}
     for name in names:
         if name in paths_by_name:
             return paths_by_name[name]

@@ -10,6 +10,7 @@ from typing import Any
 from workbench.config.aliases import nearest
 from workbench.errors import ConfigError
 from workbench.importers.deltas import TOKEN_KINDS
+from workbench.importers.event_files import is_event_file, read_events
 from workbench.tape.errors import TapeError
 from workbench.utils.files import load_toml, read_text
 
@@ -140,7 +141,12 @@ def _find_logs_below(folder: Path) -> list[Path]:
     if len(kinds) > 1:
         names = ", ".join(str(logs[0]) for logs in kinds)
         raise TapeError(f"{folder} holds several kinds of log; name those of one kind: {names}")
-    return _drop_earlier_checkpoints(kinds[0])
+    return _drop_earlier_checkpoints(_drop_idle_event_files(kinds[0]) or kinds[0])
+
+
+def _drop_idle_event_files(logs: list[Path]) -> list[Path]:
+    """Leave out event files without scalars: each writer makes one, also if it only writes into subfolders."""
+    return [log for log in logs if not is_event_file(log) or any(read_events(log))]
 
 
 def _drop_earlier_checkpoints(logs: list[Path]) -> list[Path]:

@@ -209,9 +209,9 @@ class TableHeader:
                 )
 
     def parse(self, cells: list[str]) -> dict[str, Any]:
-        """Return the values of a row's filled cells by column."""
+        """Return the values of a row's filled cells by column, if that has a name."""
         columns = zip(self.names, self._parsers, cells, strict=False)
-        return {name: parse(cell) for name, parse, cell in columns if cell.strip()}
+        return {name: parse(cell) for name, parse, cell in columns if name and cell.strip()}
 
 
 def unreadable(path: Path, cause: Exception | str) -> TapeError:
@@ -292,7 +292,13 @@ def _is_header(cells: list[str]) -> bool:
 
 def _find_header(lines: list[str], delimiter: str) -> list[str]:
     """Return the cells of a table's header: the first row that has the most; spreadsheets fill titles up."""
-    return max(csv.reader(lines, delimiter=delimiter), key=lambda cells: sum(bool(cell.strip()) for cell in cells))
+    return max(csv.reader(lines, delimiter=delimiter), key=_count_filled_cells)
+
+
+def _count_filled_cells(cells: list[str]) -> int:
+    """Count a row's filled cells, and the empty one that pandas and R write above their index."""
+    is_filled = [bool(cell.strip()) for cell in cells]
+    return len(cells) if len(cells) > 2 and all(is_filled[1:]) else sum(is_filled)
 
 
 def _is_number(cell: str) -> bool:
@@ -439,7 +445,7 @@ def _read_csv(log: LogFile) -> NumberedRows:
         if header is None:
             if cells == wanted:  # titles may stand above it
                 header = TableHeader(log, cells)
-        elif any(cells):
+        elif any(cells) and cells != wanted:  # a restarted trainer appends its header again
             log.lines += 1
             header.check(number, cells)
             yield number, header.parse(cells)

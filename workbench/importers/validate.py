@@ -15,7 +15,7 @@ import numpy as np
 from workbench.config.keys import quote_value
 from workbench.importers.cells import CellError, CellNote, is_missing
 from workbench.importers.dates import DateReader, has_day
-from workbench.importers.detect_fields import OF_VALIDATION, marked, unfold_row
+from workbench.importers.detect_fields import OF_TEST, OF_VALIDATION, marked, unfold_row
 from workbench.importers.field_map import FILE, ISO, MEANINGS, UNITS_NS, LogMap
 from workbench.importers.numbers import NumberColumn, PrintedDuration, check_unrounded
 from workbench.importers.ordering import NUMBER_MAX, TIME_NS_MAX, LogLines
@@ -185,7 +185,7 @@ class _RowReader:
         """Add what lines report; return the number of those that report something."""
         if self.map.loss or self.map.val_loss:
             rows = list(map(unfold_row, rows))
-        if self.map.val_loss == OF_VALIDATION:
+        if self.map.val_loss in (OF_VALIDATION, OF_TEST):
             rows = list(map(marked, rows))
         self.numbers = numbers
         step = self._read_reported("step", self.map.step_when, rows)
