@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from workbench.host.plugins import (
     cuda_plugin_packages,
+    has_other_plugin,
     mismatch_line,
     mismatched_plugins,
     package_version,
@@ -57,6 +58,8 @@ PLUGINS = {
     TPU: ("libtpu", "libtpu_nightly"),
 }
 """Packages with which JAX uses each platform."""
+OTHER_PLATFORMS = ("gpu", "proxy")
+"""Further names that JAX knows without a plugin."""
 PLUGIN_OF_EXTRA = {
     "cuda12": "jax-cuda12-plugin",
     "cuda13": "jax-cuda13-plugin",
@@ -190,11 +193,24 @@ def why_unused(with_install: bool = True) -> str:
     return f"JAX has no plugin for it{remedy}"
 
 
-def demands_missing_gpu() -> bool:
-    """Return whether ``JAX_PLATFORMS`` allows only CUDA on a host without it, where JAX fails without a message."""
-    if user_environment().get("JAX_PLATFORMS") != CUDA:
-        return False
-    return not installed() and not any((DEV / node).exists() for node in NVIDIA_CONTROL_NODES)
+def why_platforms_fail() -> str:
+    """Return why JAX cannot start on this host with the user's ``JAX_PLATFORMS``; "" if it may.
+
+    JAX needs every platform in that list, except that it passes over CUDA without a GPU.
+    """
+    platforms = user_environment().get("JAX_PLATFORMS", "")
+    names = set(platforms.split(",")) - {"cpu"}
+    if not platforms or not names:
+        return ""
+    if (unknown := names - {*PLUGINS, *OTHER_PLATFORMS}) and not has_other_plugin():
+        return f"JAX knows no platform {min(unknown)!r}; allowed: cpu, {', '.join(PLUGINS)}"
+    if installed() or why_unlisted() or any((DEV / node).exists() for node in NVIDIA_CONTROL_NODES):
+        return ""
+    if platforms == CUDA:
+        return "this host has no NVIDIA GPU"
+    if TPU in names and not has_plugin(TPU):
+        return "this host has no TPU"
+    return "this host has no GPU" if names & {"gpu", ROCM} and not has_other_plugin() else ""
 
 
 @cache

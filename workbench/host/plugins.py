@@ -3,7 +3,10 @@
 pip moves JAX without its plugin unless the command names the extra, and installs one CUDA's plugin beside another's.
 """
 
-from importlib.metadata import PackageNotFoundError, requires, version
+import os
+import pkgutil
+from importlib.metadata import PackageNotFoundError, entry_points, requires, version
+from importlib.util import find_spec
 
 JAX_EXTRAS = {"jax-cuda12-plugin": "cuda12", "jax-cuda13-plugin": "cuda13", "libtpu": "tpu"}
 """Extra of jax that installs a plugin's matching version, by the plugin's package. ROCm's follows the system's ROCm."""
@@ -23,6 +26,14 @@ def package_version(package: str) -> str:
 def cuda_plugin_packages(cuda: int) -> list[str]:
     """Return the installed packages of the plugin for a major version of CUDA; JAX also loads its PJRT part alone."""
     return [package for package in (f"jax-cuda{cuda}-plugin", f"jax-cuda{cuda}-pjrt") if package_version(package)]
+
+
+def has_other_plugin() -> bool:
+    """Return whether JAX would load a plugin besides CUDA's, which may bring a platform of any name."""
+    names = [entry.name for entry in entry_points(group="jax_plugins")]
+    if namespace := find_spec("jax_plugins"):
+        names += [module.name for module in pkgutil.iter_modules(namespace.submodule_search_locations or [])]
+    return "PJRT_NAMES_AND_LIBRARY_PATHS" in os.environ or not all(name.startswith("xla_cuda") for name in names)
 
 
 def surplus_packages(cuda: int) -> list[str]:

@@ -399,9 +399,11 @@ def test_gpus_that_nvidia_smi_does_not_list_are_counted_by_their_nodes(host, mon
     assert [device.id for device in accelerators.usable()] == ["GPU-7def"]
 
 
-def test_cuda_alone_is_refused_by_name_on_a_host_without_a_gpu(host, monkeypatch):
+@pytest.mark.parametrize("platforms", ["cuda", "gpu", "rocm,cpu", "tpu", "cdua", "CPU", "cuda, cpu"])
+def test_platforms_that_jax_cannot_start_are_refused_by_name(host, monkeypatch, platforms):
     host("tpu", 0)
-    monkeypatch.setenv("JAX_PLATFORMS", "cuda")
+    monkeypatch.setenv("JAX_PLATFORMS", platforms)
+    monkeypatch.setattr(accelerators, "has_plugin", lambda platform: False)
     monkeypatch.setattr(process_setup, "device_used", lambda: False)
     for start in (placement_line, partial(process_setup.prepare_process, role=process_setup.LEARNER)):
         with pytest.raises(ConfigError) as refusal:

@@ -17,7 +17,16 @@ import jax
 from jax.extend.backend import clear_backends
 
 from workbench.host import jax_internals
-from workbench.host.accelerators import CUDA, SELECTED_BY, Accelerator, are_exclusive, has_plugin, usable, why_unlisted
+from workbench.host.accelerators import (
+    CUDA,
+    SELECTED_BY,
+    Accelerator,
+    are_exclusive,
+    has_plugin,
+    usable,
+    why_platforms_fail,
+    why_unlisted,
+)
 from workbench.training.devices.environment import (
     DETERMINISTIC,
     FLAGS,
@@ -102,8 +111,8 @@ def _start_backend(variables: Mapping[str, str], flags: Sequence[str]) -> None:
     callers_platforms = jax.config.jax_platforms
     platforms = _choose_platforms(variables.get(PLATFORMS))
     at_start = {name: value for name, value in variables.items() if _is_needed_at_start(name, value)}
-    if platforms == "cpu" and callers_platforms != "cpu" and (usable() or why_unlisted()):
-        # Work on the CPU must not take TPU chips, or memory on every GPU.
+    if platforms == "cpu" and callers_platforms != "cpu" and (usable() or why_unlisted() or why_platforms_fail()):
+        # Work on the CPU must not take TPU chips, or memory on every GPU, or hide that the caller's platform fails.
         _is_backend_temporary = True
         after_last_call(_end_temporary_backend)
         at_start = {name: value for name, value in ON_DEMAND.items() if name not in os.environ}
@@ -129,7 +138,7 @@ def _choose_platforms(wanted: str | None) -> str | None:
         return callers_platforms
     if wanted != "cpu":
         return callers_platforms or wanted
-    return "cpu" if usable() or why_unlisted() or has_plugin(CUDA) else callers_platforms
+    return "cpu" if usable() or why_unlisted() or has_plugin(CUDA) or why_platforms_fail() else callers_platforms
 
 
 def _is_needed_at_start(name: str, value: str) -> bool:

@@ -18,13 +18,13 @@ from workbench.host.accelerators import (
     TPU,
     Accelerator,
     are_exclusive,
-    demands_missing_gpu,
     identity_of,
     numbering_trouble,
     plugin_trouble,
     slice_hosts,
     usable,
     visible,
+    why_platforms_fail,
     why_unlisted,
     why_unused,
 )
@@ -69,8 +69,8 @@ def check_accelerator(config: RunConfig) -> None:
 
 def check_platforms(config: RunConfig) -> None:
     """Raise `ConfigError` if ``JAX_PLATFORMS`` leaves JAX no device on this host."""
-    if config.machine.accelerator != "cpu" and demands_missing_gpu():
-        line = "JAX_PLATFORMS=cuda, but this host has no NVIDIA GPU; unset it to compute on the CPU"
+    if config.machine.accelerator != "cpu" and (cause := why_platforms_fail()):
+        line = f"JAX_PLATFORMS={user_environment()['JAX_PLATFORMS']}, but {cause}; unset it to let JAX choose"
         raise ConfigError(line, code="conflict", key="JAX_PLATFORMS")
 
 
