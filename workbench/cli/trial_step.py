@@ -1,7 +1,6 @@
 """One training step for ``workbench doctor``, in a process of its own: a broken JAX may abort the one that loads it."""
 
 import json
-import re
 import subprocess
 from collections.abc import Iterator
 
@@ -21,8 +20,6 @@ LEARNING_RATE = 1e-2
 STEP_LIMIT_S = 600.0
 JAX_VARIABLES = ("XLA_FLAGS", "JAX_PLATFORMS")
 """Variables with which a user can keep JAX from starting."""
-ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTILINE)
-"""Line that names a Python exception, or a fatal error of XLA."""
 
 
 def try_training_step() -> list[Diagnostic]:
@@ -33,9 +30,8 @@ def try_training_step() -> list[Diagnostic]:
         answer = process.stdout.splitlines()[-1]
         return [Diagnostic(**fields) for fields in json.loads(answer)]
 
-    errors = ERROR_LINE.findall(process.stderr)
-    cause = errors[-1] if errors else f"the process ended with {child.how_ended(process.returncode)}"
-    return [Diagnostic(NAME, "failed", note=cause[: child.LINE_MAX], type_this=_find_remedy(environment), broken=True)]
+    cause = child.find_last_error(process.stderr) or f"the process ended with {child.how_ended(process.returncode)}"
+    return [Diagnostic(NAME, "failed", note=cause, type_this=_find_remedy(environment), broken=True)]
 
 
 def _run_step_process(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:

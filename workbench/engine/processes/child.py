@@ -5,6 +5,7 @@ import ctypes
 import faulthandler
 import gc
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -30,6 +31,8 @@ PARENT_EVERY_S = 0.25
 BEAT_EVERY_S = 0.5
 """Longest wait of an idle process between two signs to its watchdog [s]."""
 LINE_MAX = 300
+ERROR_LINE = re.compile(r"^(?:[\w.]+(?:Error|Exception)\b|F\d{4} ).*", re.MULTILINE)
+"""Line that names a Python exception, or a fatal error of XLA."""
 NOTICES = (signal.SIGTERM, signal.SIGUSR1)
 """Signals that announce a preemption: SLURM, Kubernetes and spot machines send them."""
 
@@ -196,6 +199,12 @@ def thread_exists(thread: threading.Thread) -> bool:
 def last_line(error: BaseException) -> str:
     """Return the line of a traceback that names the error."""
     return hide_variable_keys("".join(traceback.format_exception_only(error))).strip().partition("\n")[0][:LINE_MAX]
+
+
+def find_last_error(output: str) -> str:
+    """Return the last `ERROR_LINE` that a process has printed, "" if there is none."""
+    errors = ERROR_LINE.findall(output)
+    return hide_variable_keys(errors[-1])[:LINE_MAX] if errors else ""
 
 
 def run_and_leave(main: Callable[[], int]) -> None:

@@ -23,7 +23,7 @@ from workbench.engine.supervisor.coordinators import (
 )
 from workbench.engine.supervisor.evaluator_devices import EvaluatorDevices
 from workbench.engine.supervisor.outbox import RecordOutbox
-from workbench.engine.supervisor.preparation import Preparation
+from workbench.engine.supervisor.preparation import Preparation, explain_crash
 from workbench.engine.supervisor.run_setup import RunSetup
 from workbench.engine.supervisor.scripts import SCRIPT_MESSAGES, ScriptCoordinator
 from workbench.engine.supervisor.start_arguments import ArgumentBuilder
@@ -314,6 +314,8 @@ class SupervisorDriver:
             self.syncer_client.refuse_open_requests()
         if managed is self.machine.evaluator:
             self._evaluator_devices.release(how)
+        if managed is self.machine.preparer and not managed.line:
+            managed.line = explain_crash(self.setup.folder.logs / f"{managed.label}.log", how)
         self.dispatch(ev.ProcessEnded(managed, managed.number, how, managed.has_answered))
         self.scripts.ended(managed)
         if managed is self.machine.checkpoint_writer:

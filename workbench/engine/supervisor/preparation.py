@@ -1,10 +1,25 @@
 """Facts about a run from the process that prepares its folder."""
 
+from pathlib import Path
+
 import msgspec
 
+from workbench.engine.processes import child
 from workbench.engine.supervisor.coordinators import ResumeInfo
 from workbench.protocol.details import Detail
 from workbench.supervisor.messages import PreparedMessage
+
+CRASHES = ("exit 1", "exit 3", "SIGABRT")
+"""Ends of a process that has printed their cause. XLA ends it without an exception, as for an unknown flag."""
+
+
+def explain_crash(log: Path, how: str) -> str:
+    """Return a line with the error in the log of a preparing process that has reported none; "" without any."""
+    try:
+        error = child.find_last_error(log.read_text(encoding="utf-8", errors="replace")) if how in CRASHES else ""
+    except OSError:
+        return ""
+    return f"the run could not be prepared: {error}; see logs/{log.name}" if error else ""
 
 
 class Preparation:
