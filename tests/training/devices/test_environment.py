@@ -11,7 +11,7 @@ import jaxlib
 import pytest
 
 from workbench.config import ConfigError
-from workbench.training.devices.environment import fingerprint
+from workbench.training.devices.environment import differing_entries, fingerprint
 from workbench.training.program import enable_compile_cache
 
 REPOSITORY = Path(__file__).parents[3]
@@ -37,6 +37,12 @@ def test_fingerprint_names_what_bits_depend_on(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.usefixtures("real_processes")
+def test_fingerprints_differ_by_x64() -> None:
+    with jax.enable_x64(True):
+        there = fingerprint()
+    assert differing_entries(there, fingerprint()) == ["jax_enable_x64"]
+
+
 def test_fingerprint_without_device_does_not_load_jax() -> None:
     code = (
         "import importlib.util as u, sys; s = u.spec_from_file_location('e', sys.argv[1]); "

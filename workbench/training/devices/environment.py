@@ -23,7 +23,7 @@ from workbench.utils.call_scope import call_setup, work_variable
 DETERMINISTIC = "--xla_gpu_deterministic_ops=true"
 """Flag of XLA without which sums on a GPU differ in their last bits from one time to the next."""
 
-DEVICE_ENTRIES = ("device_kind", "plugin", "matmul_precision", "xla_flags", "attention")
+DEVICE_ENTRIES = ("device_kind", "plugin", "matmul_precision", "xla_flags", "attention", "jax_enable_x64")
 """Entries of the fingerprint that matter only where learners compute."""
 
 MESH_ENTRY = "mesh"
@@ -48,6 +48,7 @@ def fingerprint(*, device: bool = True, model: ModelConfig | None = None) -> dic
     ``flush_to_zero`` says whether numpy flushes denormals here; ``code`` is version and xxh3-64 of the source.
     ``plugin`` has the versions of an accelerator's runtime; ``matmul_precision`` is JAX's default, if one is set.
     With a ``model``, an accelerator adds ``attention``, its kernel; on a CPU that is always XLA's.
+    ``jax_enable_x64`` is there only if that option is on.
     """
     device_kind = _work_device_kind() if device else ""
     entries = {
@@ -64,6 +65,8 @@ def fingerprint(*, device: bool = True, model: ModelConfig | None = None) -> dic
         "flush_to_zero": str(_flushes_to_zero()).lower(),
         "code": code_version(),
     }
+    if device and _uses_x64():
+        entries["jax_enable_x64"] = "true"
     if model is not None and device_kind not in ("", "cpu"):
         from workbench.training.inner_step.attention import kernel_here  # loads JAX
 
@@ -110,6 +113,12 @@ def _matmul_precision() -> str:
     import jax
 
     return str(jax.config.jax_default_matmul_precision or "")
+
+
+def _uses_x64() -> bool:
+    import jax
+
+    return bool(jax.config.jax_enable_x64)
 
 
 def is_deterministic(xla_flags: str) -> bool:
