@@ -44,7 +44,15 @@ def matches(entry: str) -> list[str]:
         return [entry]
     if os.path.exists(f"{entry}.idx"):  # Megatron names a dataset by the prefix of its two files
         return [f"{entry}.bin"]
-    return sorted(glob.glob(entry, recursive=True))
+    return sorted(glob.glob(_escape_folder(entry), recursive=True))
+
+
+def _escape_folder(pattern: str) -> str:
+    """Escape the existing folder in which a glob begins: the current one may have a name such as ``runs [old]``."""
+    folder = os.path.dirname(pattern)
+    while folder and not os.path.isdir(folder):
+        folder = os.path.dirname(folder)
+    return glob.escape(folder) + pattern.removeprefix(folder)
 
 
 def missing_paths(value: str) -> list[str]:

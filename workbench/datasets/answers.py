@@ -29,6 +29,8 @@ HISTORY = "history"
 REJECTED = "rejected"
 VERDICT_FIELDS = ("label", "kto_tag")
 """Fields in which unpaired preference data says whether an answer is good."""
+SPELLED_FALSE = ("false", "False", "FALSE")
+"""Verdicts in a CSV file, whose cells are all text."""
 ASSISTANT = "assistant"
 FUNCTION_CALL = "function_call"
 _SPEAKERS = {
@@ -172,7 +174,7 @@ def read_instruction(record: Mapping[str, Any], where: str) -> Chat:
 def refuse_preferences(record: Mapping[str, Any], exchange: Completion | Chat) -> None:
     """Refuse a record of preference data whose answer is a bad one, or stands in ``chosen``."""
     for name in VERDICT_FIELDS:
-        if record.get(name) is False:
+        if record.get(name) is False or record.get(name) in SPELLED_FALSE:
             raise _bad_answer(
                 f"the {name} of {exchange.where} is false, by which preference data marks a bad answer; remove such "
                 "records, or rename the field"

@@ -28,12 +28,14 @@ from typing import NamedTuple
 
 from workbench.config import DataConfig
 from workbench.config.data_paths import absolute, matches, missing_paths, split_paths
+from workbench.config.splits import SPLITS
 from workbench.datasets.formats import (
     BY_SUFFIX,
     COMPRESSION_SUFFIX,
     detect_format,
     is_data,
     is_text_with_nul,
+    split_word,
     suffix_of,
 )
 from workbench.datasets.saved import without_stale_files
@@ -304,6 +306,20 @@ def _splits_by_name(files: list[SourceFile], config: DataConfig) -> NamedSplits:
     if config.revision == 1:
         return splits_by_last_word(files)
     return splits_by_layout([file for file in files if not METADATA.search(file.name)])
+
+
+def check_splits_of_metadata(trained_names: Iterable[str], config: DataConfig) -> None:
+    """Refuse to train on a file such as ``dataset_val.json``, whose split is ignored because it matches `METADATA`."""
+    if config.validation or config.files != "text":
+        return
+    for name in filter(METADATA.search, trained_names):
+        if name.lower().endswith(".json") and SPLITS.get(split_word(os.path.basename(name)), "train") != "train":
+            raise ConfigError(
+                f"{name} would be trained on: names like dataset_*.json are those of metadata, and tell no split; "
+                "rename the files to train.json, val.json and test.json, or type --set data.validation=GLOB",
+                code="conflict",
+                key="data.validation",
+            )
 
 
 def _trained_split_notes(named: NamedSplits, validation: set[str]) -> list[str]:

@@ -94,13 +94,20 @@ def _parse(text: str, where: str) -> Any:
 def _csv(content: io.BufferedReader, choice: FieldChoice) -> Generator[Document | Exchange]:
     csv.field_size_limit(max(csv.field_size_limit(), RECORD_BYTES_MAX))
     with io.TextIOWrapper(content, encoding_of(content.peek(256)[:256]), newline="") as text:
-        header = text.readline(BLOCK_BYTES)
+        header = next(filter(str.strip, iter(partial(text.readline, BLOCK_BYTES), "")), "")
         delimiter = max(",\t;", key=header.count)
         fields = next(csv.reader([header], delimiter=delimiter))
-        for number, row in enumerate(filter(None, csv.reader(text, delimiter=delimiter, strict=True)), 1):
-            if len(row) != len(fields):
-                raise ConfigError(f"row {number} has {len(row)} fields; expected {len(fields)}, as in the header")
-            yield from documents_in(dict(zip(fields, row, strict=True)), choice, f"row {number}")
+        number = 0
+        try:
+            for number, row in enumerate(filter(None, csv.reader(text, delimiter=delimiter, strict=True)), 1):
+                if len(row) != len(fields):
+                    raise ConfigError(f"row {number} has {len(row)} fields; expected {len(fields)}, as in the header")
+                yield from documents_in(dict(zip(fields, row, strict=True)), choice, f"row {number}")
+        except csv.Error as error:
+            raise ConfigError(
+                f"row {number + 1} is truncated, or a cell in it begins with a quote but does not end with one "
+                f"({error}); put such a cell in quotes and double its own, or save the table as JSONL"
+            ) from error
 
 
 def import_pyarrow() -> Any:

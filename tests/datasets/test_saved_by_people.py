@@ -1,0 +1,49 @@
+"""Corpora in folders and tables as people name and save them."""
+
+import json
+
+import pytest
+
+from tests.datasets.corpora import RECORDS, config_of, opened, tokens_in, write
+from workbench.config import ConfigError
+from workbench.datasets.prepare import resolve
+
+TABLE = b"id\ttext\n1\tthe first document of this table\n2\tand its second one\n"
+
+
+def test_a_glob_works_in_a_folder_with_brackets(tmp_path, monkeypatch):
+    write(tmp_path, {f"runs [old]/texts/{name}.txt": name.encode() * 100 for name in "abc"})
+    monkeypatch.chdir(tmp_path / "runs [old]")
+    assert list(opened("texts/[ab].txt").train.files.names) == ["a.txt", "b.txt"]
+
+
+def test_a_validation_set_with_the_name_of_metadata_is_not_trained_on(tmp_path):
+    splits = {"train": RECORDS[:180], "val": RECORDS[180:]}
+    write(tmp_path, {f"dataset_{split}.json": json.dumps(rows).encode() for split, rows in splits.items()})
+    with pytest.raises(ConfigError) as refusal:
+        resolve(config_of(tmp_path), opened(tmp_path))
+    assert (refusal.value.code, refusal.value.key) == ("conflict", "data.validation")
+
+    named = {"validation": "dataset_val.json"}
+    assert resolve(config_of(tmp_path, **named), opened(tmp_path, **named)).data.validation == "dataset_val.json"
+
+
+def test_empty_lines_above_a_header_are_skipped(tmp_path):
+    write(tmp_path, {"clean.tsv": TABLE, "saved.tsv": b"\r\n\r\n" + TABLE})
+    assert tokens_in(opened(tmp_path / "saved.tsv").train) == tokens_in(opened(tmp_path / "clean.tsv").train)
+
+
+def test_a_stray_quote_is_refused_with_its_row(tmp_path):
+    write(tmp_path, {"a.tsv": TABLE + b'3\t"Hello," she said\n'})
+    with pytest.raises(ConfigError, match=r"row 3 .* begins with a quote"):
+        opened(tmp_path)
+
+
+@pytest.mark.parametrize("verdict", ["False", "FALSE", "false"])
+def test_bad_answers_in_a_table_are_refused(tmp_path, verdict):
+    write(
+        tmp_path, {"a.csv": f"prompt,completion,label\nTwo and two? ,Four.,True\nAnd three? ,One.,{verdict}".encode()}
+    )
+    with pytest.raises(ConfigError, match="label of row 2 is false") as refusal:
+        opened(tmp_path)
+    assert refusal.value.key == "data.loss_on"
