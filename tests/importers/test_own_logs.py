@@ -10,6 +10,7 @@ from tensorboardX import SummaryWriter
 import workbench as wb
 from workbench.importers.api import import_logs
 from workbench.importers.detect_fields import recognise
+from workbench.importers.field_map import find_logs
 from workbench.importers.ordering import LogLines
 from workbench.importers.parsers import open_log
 from workbench.importers.validate import read_log
@@ -74,6 +75,21 @@ def test_rows_of_another_split_are_no_training_losses(tmp_path, spell, marks):
     assert read_losses(tmp_path / "log.csv") == (TRAINING, VALIDATION)
 
 
+def test_a_test_loss_does_not_displace_those_of_validation(tmp_path):
+    columns = {"train_loss_step": TRAINING, "test_loss": {4: 9.0}, "val_loss_epoch": VALIDATION}
+    pd.DataFrame(columns).to_csv(tmp_path / "metrics.csv", index_label="step")
+    assert read_losses(tmp_path / "metrics.csv") == (TRAINING, VALIDATION)
+
+
+@pytest.mark.parametrize(("final_steps", "longest"), [(25, "."), (10, "checkpoint-20")])
+def test_the_state_beside_checkpoints_counts_if_it_is_longer(tmp_path, final_steps, longest):
+    (tmp_path / "checkpoint-20").mkdir()
+    for folder, steps in ((".", final_steps), ("checkpoint-20", 20)):
+        history = [{"step": step, "loss": 2.5} for step in range(steps)]
+        (tmp_path / folder / "trainer_state.json").write_text(json.dumps({"log_history": history}))
+    assert find_logs([tmp_path]) == [tmp_path / longest / "trainer_state.json"]
+
+
 def write_two_tables(folder):
     folder.mkdir()
     for name, losses in {"train": TRAINING, "val": VALIDATION, "test": {4: 9.0}}.items():
@@ -91,7 +107,12 @@ def write_later_evaluation(folder):
     write_events(folder, "eval/loss", VALIDATION, ".1")
 
 
-@pytest.mark.parametrize("write", [write_two_tables, write_subfolders, write_later_evaluation])
+def write_later_test(folder):
+    write_later_evaluation(folder)
+    write_events(folder, "test_loss", {4: 9.0}, ".2")
+
+
+@pytest.mark.parametrize("write", [write_two_tables, write_subfolders, write_later_evaluation, write_later_test])
 def test_a_file_of_evaluations_is_no_replica(tmp_path, write):
     write(tmp_path / "logs")
     imported = import_logs([tmp_path / "logs"], None, tmp_path / "run")

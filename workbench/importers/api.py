@@ -155,10 +155,11 @@ def import_logs(
     -----
     The logs in a folder must all be of one kind: event files, ``trainer_state.json``, ``*.jsonl``, ``*.csv`` or
     ``*.log``. Name any other file, such as ``log.txt`` or a compressed log, yourself. If a folder holds several
-    checkpoints of Hugging Face's ``Trainer``, only the last one is read, because it has the whole history. Text must be
-    UTF-8, and may be compressed with gzip, zstd, bzip2 or xz. Lines of a JSON log that cannot be parsed are reported
-    and skipped, as long as they are at most one line in twenty. An invalid value, such as a step that is not a number,
-    stops the import with its file and line. Hidden files and folders are skipped.
+    checkpoints of Hugging Face's ``Trainer``, only the last one is read, because it has the whole history, or the state
+    beside them if that is longer. Text must be UTF-8, and may be compressed with gzip, zstd, bzip2 or xz. Lines of a
+    JSON log that cannot be parsed are reported and skipped, as long as they are at most one line in twenty. An invalid
+    value, such as a step that is not a number, stops the import with its file and line. Hidden files and folders are
+    skipped.
 
     Numbers can have decimal commas and thousands separators, and durations units, as in ``1m 30s``. If no time of any
     file has a zone, they are read as UTC. The importer derives the following from the lines:

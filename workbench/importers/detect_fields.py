@@ -49,6 +49,7 @@ _TOTALS = (
     "trained tokens",
 )
 """Names of a running total of tokens."""
+_TEST_LOSSES = ("test loss", "test loss epoch", "loss test", OF_TEST)
 _MAY_HOLD_STEP = re.compile(r"(?:steps?|iter|iteration|\bn|\btrl)\W+\d|^\s*\d+ (?:train|val) ", re.IGNORECASE)
 _DIGIT = re.compile(r"\d")
 _LLM_C = {"step": "s", "loss": "trl", "val_loss": "tel"}
@@ -111,7 +112,6 @@ _USUAL: dict[str, tuple[str, ...]] = {
         "validation loss",
         "valid loss",
         "evaluation loss",
-        "test loss",
         "validation metrics loss",
         "val loss epoch",
         "loss val",
@@ -119,8 +119,7 @@ _USUAL: dict[str, tuple[str, ...]] = {
         "loss validation",
         "loss eval",
         OF_VALIDATION,
-        "loss test",
-        OF_TEST,
+        *_TEST_LOSSES,
         AFTER_LAST_STEP,
     ),
     "tokens": (
@@ -546,6 +545,10 @@ def _find_own_name(path: str) -> str:
     """
     held_out = _HELD_OUT_LOSS.search(path)
     return _normalize_name(held_out[1] if held_out else re.split(r"\.| - ", path)[-1])
+
+
+def is_test_loss(path: str) -> bool:
+    return bool(_find_field({path: None}, _TEST_LOSSES))
 
 
 def _find_field(values: dict[str, Any], names: Sequence[str]) -> str:

@@ -150,7 +150,10 @@ def _drop_idle_event_files(logs: list[Path]) -> list[Path]:
 
 
 def _drop_earlier_checkpoints(logs: list[Path]) -> list[Path]:
-    """Leave out the logs of earlier checkpoints: the last one has their history, too."""
+    """Leave out the logs of earlier checkpoints: the last one has their history, too.
+
+    A log beside the checkpoints is of the end of training, unless that was resumed. So the longer one counts.
+    """
     last: dict[Path, tuple[int, Path]] = {}
     for log in logs:
         run = log
@@ -159,4 +162,4 @@ def _drop_earlier_checkpoints(logs: list[Path]) -> list[Path]:
             run = log.parent.parent / log.name
             step = int(checkpoint[1])
         last[run] = max(last.get(run, (-1, log)), (step, log))
-    return [log for _, log in last.values()]
+    return [run if run.is_file() and run.stat().st_size > log.stat().st_size else log for run, (_, log) in last.items()]

@@ -7,7 +7,7 @@ from copy import replace
 import numpy as np
 
 from workbench.config.splits import SPLITS
-from workbench.importers.detect_fields import DetectedFields
+from workbench.importers.detect_fields import DetectedFields, is_test_loss
 from workbench.importers.field_map import FILE
 from workbench.importers.ordering import LogLines
 from workbench.importers.parsers import EVENT_FILE, LogFile
@@ -40,7 +40,7 @@ def join_split_files(
             if training_map.replica != FILE or not (split or is_in_its_folder):
                 continue
             val_loss = log_map.val_loss or log_map.loss
-            if split == "test" and any(_find_split(other, words[training]) == "validation" for other in words):
+            if (split == "test" or is_test_loss(val_loss)) and _has_validation(fields, words, training):
                 val_loss = ""
             time = log_map.time if training_map.time else ""
             note = f"{logs[at].path} is taken to hold evaluations of {replicas[training]}"
@@ -62,6 +62,15 @@ def place_evaluations(lines: LogLines, file: int) -> None:
         steps = steps[np.argsort(columns["step"][steps], kind="stable")]
         times_ns = np.r_[columns["time_ns"][steps].min() - 1, columns["time_ns"][steps] + 1]
         columns["time_ns"][own] = times_ns[np.searchsorted(columns["step"][steps], columns["step"][own], "right")]
+
+
+def _has_validation(fields: Sequence[DetectedFields], words: Sequence[list[str]], training: int) -> bool:
+    """Return whether a log of training, or one that belongs to it, has the losses of a validation set."""
+    return any(
+        _find_split(path, words[training]) == "validation"
+        or (path == words[training] and log_map.val_loss and not is_test_loss(log_map.val_loss))
+        for path, (log_map, *_) in zip(words, fields, strict=True)
+    )
 
 
 def _find_split(words: list[str], of_training: list[str]) -> str:
