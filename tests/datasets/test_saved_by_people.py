@@ -1,6 +1,8 @@
 """Corpora in folders and tables as people name and save them."""
 
 import json
+import os
+import sys
 
 import pytest
 
@@ -26,6 +28,17 @@ def test_a_validation_set_with_the_name_of_metadata_is_not_trained_on(tmp_path):
 
     named = {"validation": "dataset_val.json"}
     assert resolve(config_of(tmp_path, **named), opened(tmp_path, **named)).data.validation == "dataset_val.json"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems allow only valid names")
+def test_a_name_in_latin_1_is_spelled_out_or_refused(tmp_path):
+    name = os.fsdecode(b"caf\xe9.txt")
+    write(tmp_path, {name: TABLE})
+    assert {row["path"] for row in opened(tmp_path).manifest} == {"caf\\xe9.txt"}
+
+    with pytest.raises(ConfigError) as refusal:
+        opened(tmp_path / name)
+    assert (refusal.value.code, refusal.value.key) == ("wrong_type", "data.path")
 
 
 def test_empty_lines_above_a_header_are_skipped(tmp_path):

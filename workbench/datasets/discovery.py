@@ -116,6 +116,13 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
 
 
 def check_exists(path: str) -> None:
+    if _escape_name(path) != path:
+        raise ConfigError(
+            f"data.path = {path!r:.300} is not valid in the encoding of this locale, so a run cannot record it; "
+            "rename it, or set LC_ALL=C.UTF-8",
+            code="wrong_type",
+            key="data.path",
+        )
     if missing := missing_paths(path):
         raise ConfigError(
             f"data.path = {missing[0]!r} does not exist; expected a file, a folder or a glob; give one that does "
@@ -139,7 +146,12 @@ def list_files(path: str, warnings: list[str]) -> dict[str, str]:
                 locations.add(match)
     locations = {_data_file(location) for location in locations}
     prefix = len(os.path.commonpath(list(roots)).rstrip("/")) + 1
-    return {location[prefix:]: location for location in sorted(locations)}
+    return {_escape_name(location[prefix:]): location for location in sorted(locations)}
+
+
+def _escape_name(name: str) -> str:
+    """Return a file's name with its bytes that are not UTF-8 spelled out, since no record can hold them."""
+    return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def has_many_texts(path: str) -> bool:
@@ -171,7 +183,7 @@ def _current_revision(folder: str) -> str:
 
 def _visible_files(folder: str, warnings: list[str]) -> Iterable[str]:
     for entry in walk(folder, warnings):
-        name = entry.path[len(folder.rstrip("/")) + 1 :]
+        name = _escape_name(entry.path[len(folder.rstrip("/")) + 1 :])
         if entry.name.startswith("."):
             warnings.append(f"{name} is hidden")
         elif entry.is_symlink() and not _may_follow(entry.path, folder):
