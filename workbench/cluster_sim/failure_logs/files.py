@@ -69,7 +69,10 @@ def _read_parquet(file: Path) -> FailureTable:
     _check_cells(file, metadata.num_rows * metadata.num_columns)
     unpacked_bytes = sum(metadata.row_group(group).total_byte_size for group in range(metadata.num_row_groups))
     _check_bytes(file, unpacked_bytes, "decompressed bytes")
-    rows = pd.read_parquet(file).reset_index(drop=True)
+    rows = pd.read_parquet(file)
+    if indexed := [name for name in rows.index.names if name is not None and name not in rows.columns]:
+        rows = rows.reset_index(indexed)
+    rows = rows.reset_index(drop=True)
     rows.index += 1
     return FailureTable(file.name, rows, "row")
 

@@ -58,6 +58,9 @@ COLUMNS = {
         "resolved_at",
         "failure_end",
         "fault_end",
+        "ended",
+        "finished_at",
+        "repaired_at",
     ),
 }
 """Names of a column in lower case, blanks as underscores; the first that a file has is taken."""
