@@ -321,7 +321,7 @@ def test_a_table_adds_no_arguments_of_other_rows():
     functions = [FUNCTION, {"name": "land", "arguments": {"place": "home"}}]
     calls = [CALL | {"tool_calls": [{"function": function}]} for function in functions]
     table = io.BufferedReader(io.BytesIO(parquet([{"messages": [*chat("Go."), call]} for call in calls])))
-    chats = READERS["Parquet"](table, FieldChoice("text", reads_answers=True))
+    chats = READERS["Parquet"](table, FieldChoice("text", reads_answers=True, revision=3))
     assert [row.messages[1]["tool_calls"][0]["function"] for row in chats] == functions
 
 

@@ -1,14 +1,12 @@
 """Corpora in folders and tables as people name and save them."""
 
-import json
 import os
 import sys
 
 import pytest
 
-from tests.datasets.corpora import RECORDS, config_of, opened, tokens_in, write
+from tests.datasets.corpora import opened, tokens_in, write
 from workbench.config import ConfigError
-from workbench.datasets.prepare import resolve
 
 TABLE = b"id\ttext\n1\tthe first document of this table\n2\tand its second one\n"
 
@@ -19,15 +17,9 @@ def test_a_glob_works_in_a_folder_with_brackets(tmp_path, monkeypatch):
     assert list(opened("texts/[ab].txt").train.files.names) == ["a.txt", "b.txt"]
 
 
-def test_a_validation_set_with_the_name_of_metadata_is_not_trained_on(tmp_path):
-    splits = {"train": RECORDS[:180], "val": RECORDS[180:]}
-    write(tmp_path, {f"dataset_{split}.json": json.dumps(rows).encode() for split, rows in splits.items()})
-    with pytest.raises(ConfigError) as refusal:
-        resolve(config_of(tmp_path), opened(tmp_path))
-    assert (refusal.value.code, refusal.value.key) == ("conflict", "data.validation")
-
-    named = {"validation": "dataset_val.json"}
-    assert resolve(config_of(tmp_path, **named), opened(tmp_path, **named)).data.validation == "dataset_val.json"
+def test_a_glob_of_a_stored_run_keeps_its_brackets_as_a_class(tmp_path):
+    write(tmp_path, {f"{folder}/{folder[-2:]}.txt": TABLE for folder in ("part[12]", "part1")})
+    assert list(opened(tmp_path / "part[12]/*.txt", revision=2).train.files.names) == ["t1.txt"]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems allow only valid names")
@@ -47,7 +39,7 @@ def test_empty_lines_above_a_header_are_skipped(tmp_path):
 
 
 def test_a_stray_quote_is_refused_with_its_row(tmp_path):
-    write(tmp_path, {"a.tsv": TABLE + b'3\t"Hello," she said\n'})
+    write(tmp_path, {"a.csv": TABLE.replace(b"\t", b",") + b'3,"Hello" she said\n'})
     with pytest.raises(ConfigError, match=r"row 3 .* begins with a quote"):
         opened(tmp_path)
 
@@ -57,6 +49,7 @@ def test_bad_answers_in_a_table_are_refused(tmp_path, verdict):
     write(
         tmp_path, {"a.csv": f"prompt,completion,label\nTwo and two? ,Four.,True\nAnd three? ,One.,{verdict}".encode()}
     )
+    assert opened(tmp_path, revision=2).train.size  # a stored run, whose cached tokens must not serve a new one
     with pytest.raises(ConfigError, match="label of row 2 is false") as refusal:
         opened(tmp_path)
     assert refusal.value.key == "data.loss_on"

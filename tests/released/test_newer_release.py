@@ -114,7 +114,7 @@ UNKNOWN_KEY = ("\nlearners = ", "\nteleport = true\nlearners = ")
 EDITS = {
     "rules": ({"rules": NEWEST + 1}, ("rule revision", NEWEST + 1, NEWEST)),
     "numerics": ({"setting": ("numerics = 2", "numerics = 99")}, ("model.numerics", 99, CUSTOM_NUMERICS)),
-    "data": ({"setting": ("revision = 2", "revision = 99")}, ("data.revision", 99, 2)),
+    "data": ({"setting": ("revision = 2", "revision = 99")}, ("data.revision", 99, 3)),
     "key": ({"setting": UNKNOWN_KEY, "header": NEWER_HEADER}, ("release", NEWER_VERSION, wb.__version__)),
     "word": (
         {"setting": ('"adaptive"', '"psychic"'), "header": NEWER_HEADER},

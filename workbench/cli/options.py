@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from workbench.cli.shell import print_note
 from workbench.config import PRESETS, RunConfig
-from workbench.config.data_paths import join_paths, missing_paths
+from workbench.config.data_paths import as_glob, join_paths, missing_paths
 from workbench.config.keys import CHOICES
 from workbench.config.length.budgets import parse_until
 from workbench.config.methods import METHODS
@@ -138,7 +138,10 @@ class Parser(argparse.ArgumentParser):
 
         if isinstance(getattr(arguments, "data", None), list):
             globbed_paths = _find_globbed_paths(words)
-            arguments.data = self._join_data_paths(arguments.data + [word for word in unknown if word in globbed_paths])
+            paths = arguments.data + [word for word in unknown if word in globbed_paths]
+            if len(arguments.data) == 1:  # a file that is named is read, but nobody named the scripts in FOLDER/*
+                paths = as_glob(paths)
+            arguments.data = self._join_data_paths(paths)
             unknown = [word for word in unknown if word not in globbed_paths]
         return arguments, unknown
 

@@ -19,7 +19,7 @@ from workbench.config.baselines import adapt_baseline
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
-from workbench.config.derived import complete_changes
+from workbench.config.derived import DATA_REVISION, complete_changes, imply_revision
 from workbench.config.given_keys import TOKENS, given_keys, infer_given_keys
 from workbench.config.keys import COMMAND, GROUPS, METHOD, SETTINGS, flatten, resolve_options, slot_of, with_options
 from workbench.config.length import BUDGET_KEYS, NO_LIMIT
@@ -103,6 +103,8 @@ class ConfigDraft(NamedTuple):
 
         given = self.given_keys | _list_given_keys(changes)
         completed = complete_changes({**derived, **changes}, self.values, self.given_keys)
+        if DATA_REVISION not in given:
+            completed = imply_revision(completed, self.values) | completed
         if completed.get("until.epochs") and TOKENS not in given:
             completed[TOKENS] = 0  # they may stand for the epochs of a stored run
         if outdates_sequences(self.values, completed):
@@ -146,6 +148,7 @@ class ConfigDraft(NamedTuple):
     def _replace_by_stored(self, stored: Mapping[str, Any]) -> ConfigDraft:
         """Return the draft of a stored configuration, switched to any other method that is named beside its values."""
         described, switch = layers_of(self.values, stored, {})
+        described = imply_revision(described, self.values) | described
         values, method = described_settings(self.values, described)
         return ConfigDraft(values, method, infer_given_keys(values, method)).change(switch)
 

@@ -44,7 +44,8 @@ def matches(entry: str) -> list[str]:
         return [entry]
     if os.path.exists(f"{entry}.idx"):  # Megatron names a dataset by the prefix of its two files
         return [f"{entry}.bin"]
-    return sorted(glob.glob(_escape_folder(entry), recursive=True))
+    # The pattern as it stands comes first, since stored runs have trained on what that matches.
+    return sorted(glob.glob(entry, recursive=True) or glob.glob(_escape_folder(entry), recursive=True))
 
 
 def _escape_folder(pattern: str) -> str:
@@ -53,6 +54,18 @@ def _escape_folder(pattern: str) -> str:
     while folder and not os.path.isdir(folder):
         folder = os.path.dirname(folder)
     return glob.escape(folder) + pattern.removeprefix(folder)
+
+
+def named_files(value: str) -> set[str]:
+    """Return the absolute paths of the entries of ``data.path`` that are single files, not folders or globs."""
+    return {absolute(entry) for entry in split_paths(value) if os.path.isfile(os.path.expanduser(entry))}
+
+
+def as_glob(paths: list[str]) -> list[str]:
+    """Return ``FOLDER/*`` in place of the paths that a shell made of it; any others as they are."""
+    pattern = os.path.join(glob.escape(os.path.dirname(paths[0])), "*")
+    is_expansion = len(paths) > 1 and set(paths) == set(glob.glob(pattern))
+    return [os.path.join(os.path.dirname(paths[0]), "*")] if is_expansion else paths
 
 
 def missing_paths(value: str) -> list[str]:

@@ -6,7 +6,14 @@ from typing import Any
 
 from workbench.config.data_paths import join_paths
 from workbench.config.defaults import preset_defaults
-from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerConfig, ModelConfig
+from workbench.config.groups import (
+    BUILT_IN_OPTIMIZERS,
+    CORPUS_REVISION,
+    CUSTOM_NUMERICS,
+    DataConfig,
+    InnerConfig,
+    ModelConfig,
+)
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import file_of as file_of
 from workbench.config.hf.hub import pinned
@@ -44,6 +51,7 @@ SCRIPT_DEFAULTS = {
 The highest ``rounds`` stands for no limit, until the script's trial has shown its length.
 """
 
+DATA_REVISION = "data.revision"
 SOURCES = ("model.pretrained", "model.from_scratch", "data.tokenizer")
 """Settings from which others follow."""
 LOSS_UNITS = {"decoder": "nats per byte", "moe": "nats per byte", "vit": "nats per image", "gpt2": "nats per token"}
@@ -82,6 +90,18 @@ def trainer_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
     if values["model.pretrained"].startswith(HUB) and not values["model.from_scratch"]:
         return dict(FINE_TUNING)
     return {}
+
+
+def default_revision(values: Mapping[str, Any]) -> dict[str, int]:
+    """Return the ``data.revision`` of a new run with the data of these settings, by its key."""
+    has_corpus = values["data.source"] == "path" and values["data.files"] != "pictures"
+    return {DATA_REVISION: CORPUS_REVISION if has_corpus else DataConfig.revision}
+
+
+def imply_revision(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, int]:
+    """Return the ``data.revision`` that another kind of data brings. A corpus that only moves keeps its own."""
+    revision = default_revision({**current, **changes})
+    return {} if revision == default_revision(current) else revision
 
 
 def complete_changes(

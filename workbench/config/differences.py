@@ -7,7 +7,7 @@ from workbench.config.changes import ConfigDraft, build_config
 from workbench.config.chosen_method import ChosenMethod
 from workbench.config.clipping import default_max_grad_norm
 from workbench.config.defaults import preset_defaults
-from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS
+from workbench.config.derived import SCRIPT_CHECKPOINTS, SCRIPT_DEFAULTS, default_revision
 from workbench.config.keys import flatten
 from workbench.config.schema import RunConfig
 from workbench.utils.keys.redactor import KeyRedactor
@@ -39,7 +39,7 @@ def find_preset(config: RunConfig) -> RunConfig:
 
 def starting_point(config: RunConfig) -> RunConfig:
     """Return the configuration against which a run's choices show: its preset, or the defaults for its trainer."""
-    values = preset_defaults(config.preset)
+    values = preset_defaults(config.preset) | default_revision(flatten(config))
     values["inner.max_grad_norm"] = default_max_grad_norm(config.inner.optimizer)
     if config.script.command:
         values |= SCRIPT_DEFAULTS

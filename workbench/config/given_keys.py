@@ -8,7 +8,7 @@ from workbench.config.chosen_method import ChosenMethod
 from workbench.config.clipping import default_max_grad_norm
 from workbench.config.constructors import record_given_keys
 from workbench.config.defaults import following_defaults, preset_defaults
-from workbench.config.derived import trainer_defaults
+from workbench.config.derived import default_revision, trainer_defaults
 from workbench.config.keys import SETTINGS, flatten
 from workbench.config.length.epochs import SEQUENCES
 from workbench.config.methods import current_method, without_method
@@ -35,6 +35,7 @@ def infer_given_keys(values: Mapping[str, Any], stored_method: ChosenMethod | No
     method = current_method(values, stored_method)
     user_values = without_method(values, method)
     defaults = preset_defaults(values["preset"]) | trainer_defaults(values) | following_defaults(values)
+    defaults |= default_revision(values)
 
     keys = {key for key in SETTINGS if user_values[key] != defaults[key]}
     keys -= {TOKENS, SEQUENCES}  # a run stores its epochs as these

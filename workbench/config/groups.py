@@ -15,6 +15,8 @@ VISION = ("model.kind", "vit")
 LLAMA_BLOCKS = ("model.kind", "decoder", "moe", "vit")
 SCALED_ROPE = ("model.rope_scaling", "llama3")
 CUSTOM_DATA = ("data.source", "path")
+CORPUS_REVISION = 3
+"""The ``data.revision`` that comes with a corpus. Other data keeps the default, which its run ids are digests of."""
 BUILT_IN = ("model.custom", "")
 DECAYS = ("inner.lr_schedule", "cosine", "wsd")
 ADAMW = ("inner.optimizer", "adamw", "muon")
@@ -286,9 +288,9 @@ class DataConfig:
     )
     revision: int = setting(
         2,
-        "revision of the rules that find a corpus's files and splits; a stored run keeps its own",
+        "revision of the rules that find, split and read a corpus, which a stored run keeps; a corpus brings 3",
         1,
-        2,
+        CORPUS_REVISION,
         acts_with=CUSTOM_DATA,
         per_machine=True,
         earlier=Earlier(value=1, beside="data.holdout_every", only_with=CUSTOM_DATA),

@@ -600,7 +600,7 @@ class RunKeywords(WhatIfKeywords, LiveKeywords, total=False):
     """shuffle: without replacement, disjoint between learners; random: with replacement; auto: shuffle for
     data.path or until.epochs, else random"""
     data_revision: SupportsFloat
-    """revision of the rules that find a corpus's files and splits; a stored run keeps its own"""
+    """revision of the rules that find, split and read a corpus, which a stored run keeps; a corpus brings 3"""
     inner_min_lr_ratio: SupportsFloat
     """min LR ratio: final over peak learning rate"""
     inner_lr_schedule: Literal["cosine", "constant", "wsd"] | Part

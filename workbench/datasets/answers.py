@@ -171,10 +171,13 @@ def read_instruction(record: Mapping[str, Any], where: str) -> Chat:
     return replace(chat, without_template=Completion(where=where, prompt=prompt, completion=output))
 
 
-def refuse_preferences(record: Mapping[str, Any], exchange: Completion | Chat) -> None:
-    """Refuse a record of preference data whose answer is a bad one, or stands in ``chosen``."""
+def refuse_preferences(record: Mapping[str, Any], exchange: Completion | Chat, revision: int) -> None:
+    """Refuse a record of preference data whose answer is a bad one, or stands in ``chosen``.
+
+    ``revision`` is ``data.revision``.
+    """
     for name in VERDICT_FIELDS:
-        if record.get(name) is False or record.get(name) in SPELLED_FALSE:
+        if record.get(name) is False or (revision > 2 and record.get(name) in SPELLED_FALSE):
             raise _bad_answer(
                 f"the {name} of {exchange.where} is false, by which preference data marks a bad answer; remove such "
                 "records, or rename the field"

@@ -13,6 +13,10 @@ A run leaves some files out of a folder or glob, and says so:
 - It leaves out hidden files, and links that lead out of the folder, except links to data files such as shards, JSONL
   and Parquet, and links into a Hugging Face cache.
 
+From ``data.revision = 3``, a file that ``data.path`` names by itself is read or refused, unless it is empty, metadata
+or the test set. A table that is named as a split, such as ``val.json``, is read beside JSONL or Parquet, and a
+``dataset_*.json`` is metadata only if it holds no records.
+
 An unknown binary, or a text with a NUL byte in its first 16 kB, is refused there only if it has the suffix of the data
 files, or is over ten times as large as the rest of the corpus.
 """
@@ -27,21 +31,26 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.config import DataConfig
-from workbench.config.data_paths import absolute, matches, missing_paths, split_paths
-from workbench.config.splits import SPLITS
+from workbench.config.data_paths import absolute, matches, missing_paths, named_files, split_paths
 from workbench.datasets.formats import (
+    ARRAY_OF_RECORDS,
     BY_SUFFIX,
     COMPRESSION_SUFFIX,
     detect_format,
     is_data,
     is_text_with_nul,
-    split_word,
     suffix_of,
 )
 from workbench.datasets.saved import without_stale_files
 from workbench.datasets.shards import HEADERLESS, LAYOUTS, index_of
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile, no_text, probe, walk
-from workbench.datasets.split_layout import NamedSplits, splits_by_last_word, splits_by_layout
+from workbench.datasets.split_layout import (
+    NamedSplits,
+    names_only_split,
+    splits_by_last_word,
+    splits_by_layout,
+    splits_with_camel_case,
+)
 from workbench.datasets.token_width import advice_for, apparent_width
 from workbench.errors import ConfigError
 
@@ -52,6 +61,10 @@ METADATA = re.compile(
     re.IGNORECASE,
 )
 """Names of files that accompany a dataset."""
+DATASET_JSON = re.compile(r"(^|/)dataset_(?!(infos?|dict|metadata)\.)\w+\.json$", re.IGNORECASE)
+"""Those of them that people also give to the data itself."""
+TABLES = ("JSON", "CSV", "TSV")
+"""Formats that are as often a stray file as the corpus."""
 DATA_SUFFIXES = (*BY_SUFFIX, ".bin", ".idx")
 MEDIA_SUFFIXES = (".jpg", ".jpeg", ".png", ".gif", ".webp", ".pdf", ".docx", ".epub", ".mp3", ".mp4")
 MANY_FILES = 5000
@@ -91,9 +104,10 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
     locations = list_files(config.path, warnings)
     if config.revision > 1 and config.files != "all":
         locations = without_stale_files(locations, warnings)
-    files, unknown = _identify(locations, config, warnings)
-    selected = files if config.files == "all" else _select(files)
-    _refuse_unknown(unknown, selected)
+    named = _named_data(config)
+    files, unknown = _identify(locations, config, named, warnings)
+    selected = files if config.files == "all" else _select_with_named(files, named, config.revision)
+    _refuse_unknown(unknown, selected, named, config.revision)
     _refuse_lost_headers(selected)
     if not selected:
         raise ConfigError(
@@ -104,7 +118,7 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
     warnings += [
         f"{file.name} is not part of the {selected[0].format} data" for file in files if file.name not in names
     ]
-    validation, test, notes = _validation_files(selected, config)
+    validation, test, notes = _validation_files(selected, config, named)
     warnings += [f"{name} belongs to the test set" for name in sorted(test)]
     if validation | test == names:
         raise ConfigError(
@@ -113,6 +127,13 @@ def find_corpus(config: DataConfig) -> CorpusFiles:
         )
     read = [file for file in selected if file.name not in test]
     return CorpusFiles(read, frozenset(validation), warnings, tuple(notes))
+
+
+def _named_data(config: DataConfig) -> set[str]:
+    """Return the locations of the files that the user named. Metadata is not: a shell names it for ``*.json``."""
+    if config.revision < 3:
+        return set()
+    return {file for file in named_files(config.path) if DATASET_JSON.search(file) or not METADATA.search(file)}
 
 
 def check_exists(path: str) -> None:
@@ -203,7 +224,7 @@ def _is_named_as_data(name: str) -> bool:
 
 
 def _identify(
-    locations: dict[str, str], config: DataConfig, warnings: list[str]
+    locations: dict[str, str], config: DataConfig, named: set[str], warnings: list[str]
 ) -> tuple[list[SourceFile], dict[SourceFile, str]]:
     """Return the files of a known format, and the others with what they seem to be."""
     files = []
@@ -213,7 +234,8 @@ def _identify(
         problem, size, head = probe(location, "/")
         if head.startswith(LFS_POINTER):
             problem = "is a Git LFS pointer (type git lfs pull)"
-        if problem and (len(locations) == 1 or (config.format != "text" and _is_named_as_data(name))):
+        is_required = len(locations) == 1 or (location in named and problem != "is empty")
+        if problem and (is_required or (config.format != "text" and _is_named_as_data(name))):
             raise ConfigError(
                 f"{location} {problem}; expected a readable file that is not empty; give another (--data PATH)"
             )
@@ -221,7 +243,7 @@ def _identify(
             warnings.append(f"{name} {problem}")
             continue
         file = SourceFile(name, location, size)
-        format = "text" if config.files == "all" else detect_format(file, head, config.format)
+        format = "text" if config.files == "all" else detect_format(file, head, config.format, config.revision)
         if not format:
             unknown[file] = _describe_unknown(head)
             warnings.append(f"{name} {unknown[file]}")
@@ -240,22 +262,54 @@ def _describe_unknown(head: bytes) -> str:
     return no_text(head) or NOT_TEXT
 
 
-def _select(files: list[SourceFile]) -> list[SourceFile]:
+def _is_metadata(file: SourceFile, revision: int) -> bool:
+    if revision > 2 and DATASET_JSON.search(file.name):
+        has_records = file.format == "JSONL" or ARRAY_OF_RECORDS.match(probe(file.location, "/")[2])
+        return not (has_records or names_only_split(file.name))
+    return METADATA.search(file.name) is not None
+
+
+def _select_with_named(files: list[SourceFile], named: set[str], revision: int) -> list[SourceFile]:
+    """Return the files at the ``named`` locations, and the corpus among those that a folder or a glob brings."""
+    if not named:
+        return _select(files, revision)
+    others = [file for file in files if file.location not in named]
+    has_other_data = not all(_is_metadata(file, revision) for file in others)
+    found = {file.name for file in _select(others if has_other_data else files, revision)}
+    selected = [file for file in files if file.location in named or file.name in found]
+
+    shards = [file for file in selected if file.format in LAYOUTS]
+    documents = [file for file in selected if file.format not in LAYOUTS]
+    if shards and documents:
+        raise ConfigError(
+            f"{documents[0].location} is {documents[0].format}, but {shards[0].location} is a token shard; a corpus "
+            "has only one of these kinds, so leave the other out of --data",
+            code="conflict",
+            key="data.path",
+        )
+    return selected
+
+
+def _select(files: list[SourceFile], revision: int) -> list[SourceFile]:
     """Return the corpus without what accompanies it: dataset cards, scripts, the text that shards were made from."""
     if all(file.format == "text" for file in files):
         return files
-    data = [file for file in files if not METADATA.search(file.name)] or files
+    data = [file for file in files if not _is_metadata(file, revision)] or files
 
     def outweigh(share: float, *formats: str) -> bool:
         return sum(file.size for file in data if file.format in formats) >= share * sum(file.size for file in data)
 
+    def is_stray(file: SourceFile) -> bool:
+        is_split = revision > 2 and names_only_split(file.name)
+        return file.format in LAYOUTS or (file.format in TABLES and not is_split)
+
     if outweigh(STRAY_SHARE, *LAYOUTS):
         return _without_sidecars([file for file in data if file.format in LAYOUTS])
-    if outweigh(0.5, "JSON", "CSV"):
+    if outweigh(0.5, *TABLES):
         return [file for file in data if file.format not in (*LAYOUTS, "text")]
     if outweigh(STRAY_SHARE, "JSONL", "Parquet", "Arrow", "compressed text"):
-        return [file for file in data if file.format not in (*LAYOUTS, "JSON", "CSV") and is_data(file)]
-    return [file for file in files if file.format not in (*LAYOUTS, "JSON", "CSV")]
+        return [file for file in data if not is_stray(file) and is_data(file)]
+    return [file for file in files if file.format not in (*LAYOUTS, *TABLES)]
 
 
 def _without_sidecars(shards: list[SourceFile]) -> list[SourceFile]:
@@ -268,16 +322,16 @@ def _without_sidecars(shards: list[SourceFile]) -> list[SourceFile]:
     return [file for file in shards if suffixes.get(file, largest) == largest]
 
 
-def _refuse_unknown(unknown: dict[SourceFile, str], selected: list[SourceFile]) -> None:
-    """Refuse a file of unknown format that seems to be the corpus, or one of its shards."""
+def _refuse_unknown(unknown: dict[SourceFile, str], selected: list[SourceFile], named: set[str], revision: int) -> None:
+    """Refuse a file of unknown format that is ``named``, or seems to be the corpus or one of its shards."""
     if not unknown:
         return
-    data = [file for file in selected if not METADATA.search(file.name)]
+    data = [file for file in selected if not _is_metadata(file, revision)]
     data_bytes = sum(file.size for file in data)
     shard_suffixes = {suffix_of(file.name) for file in data if file.format != "text"}
     for file in sorted(unknown, key=lambda file: -file.size):
         is_main_data = suffix_of(file.name) not in MEDIA_SUFFIXES and STRAY_SHARE * file.size > data_bytes
-        if not data or is_main_data or suffix_of(file.name) in shard_suffixes:
+        if not data or is_main_data or file.location in named or suffix_of(file.name) in shard_suffixes:
             advice = NUL_ADVICE if unknown[file].startswith(HAS_NUL) else _expected(file, unknown[file])
             raise ConfigError(f"{file.location} {unknown[file]}; {advice}", code="conflict", key="data.format")
 
@@ -300,7 +354,7 @@ def _refuse_lost_headers(files: list[SourceFile]) -> None:
             raise ConfigError(f"{bare.location} lacks the header or index of the {format} shards; {_expected(bare)}")
 
 
-def _validation_files(files: list[SourceFile], config: DataConfig) -> NamedSplits:
+def _validation_files(files: list[SourceFile], config: DataConfig, named: set[str]) -> NamedSplits:
     """Return the validation files, and the test files, which stay unread."""
     pattern = config.validation
     if pattern == "none":
@@ -310,28 +364,15 @@ def _validation_files(files: list[SourceFile], config: DataConfig) -> NamedSplit
         if not names:
             line = f"data.validation = {pattern!r} matches no file of data.path; those have names like {files[0].name}"
             raise ConfigError(line, code="conflict", key="data.validation")
-        return NamedSplits(names, set(), _trained_split_notes(_splits_by_name(files, config), names))
-    return _splits_by_name(files, config)
+        return NamedSplits(names, set(), _trained_split_notes(_splits_by_name(files, config, named), names))
+    return _splits_by_name(files, config, named)
 
 
-def _splits_by_name(files: list[SourceFile], config: DataConfig) -> NamedSplits:
+def _splits_by_name(files: list[SourceFile], config: DataConfig, named: set[str]) -> NamedSplits:
     if config.revision == 1:
         return splits_by_last_word(files)
-    return splits_by_layout([file for file in files if not METADATA.search(file.name)])
-
-
-def check_splits_of_metadata(trained_names: Iterable[str], config: DataConfig) -> None:
-    """Refuse to train on a file such as ``dataset_val.json``, whose split is ignored because it matches `METADATA`."""
-    if config.validation or config.files != "text":
-        return
-    for name in filter(METADATA.search, trained_names):
-        if name.lower().endswith(".json") and SPLITS.get(split_word(os.path.basename(name)), "train") != "train":
-            raise ConfigError(
-                f"{name} would be trained on: names like dataset_*.json are those of metadata, and tell no split; "
-                "rename the files to train.json, val.json and test.json, or type --set data.validation=GLOB",
-                code="conflict",
-                key="data.validation",
-            )
+    data = [file for file in files if file.location in named or not _is_metadata(file, config.revision)]
+    return splits_by_layout(data) if config.revision == 2 else splits_with_camel_case(data)
 
 
 def _trained_split_notes(named: NamedSplits, validation: set[str]) -> list[str]:

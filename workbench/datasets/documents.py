@@ -15,6 +15,7 @@ from workbench.datasets.answers import Chat, Completion, Exchange, LabelledIds, 
 from workbench.datasets.cache import cached_until_changed
 from workbench.datasets.records import BLOCK_BYTES, NESTED_FIELDS, Document, FieldChoice, documents_in, fields_to_read
 from workbench.datasets.sources import SourceFile, encoding_of
+from workbench.datasets.tsv import has_quoted_cells
 from workbench.errors import ConfigError
 from workbench.utils.compression import DECOMPRESSION_ERRORS, open_content
 
@@ -91,15 +92,25 @@ def _parse(text: str, where: str) -> Any:
         raise ConfigError(f"{where} is truncated or not JSON ({error.msg}); expected an object on each line") from error
 
 
-def _csv(content: io.BufferedReader, choice: FieldChoice) -> Generator[Document | Exchange]:
+def _csv(content: io.BufferedReader, choice: FieldChoice, delimiters: str = ",\t;") -> Generator[Document | Exchange]:
+    """Read a table; the first of the ``delimiters`` is also that of a single column."""
     csv.field_size_limit(max(csv.field_size_limit(), RECORD_BYTES_MAX))
     with io.TextIOWrapper(content, encoding_of(content.peek(256)[:256]), newline="") as text:
-        header = next(filter(str.strip, iter(partial(text.readline, BLOCK_BYTES), "")), "")
-        delimiter = max(",\t;", key=header.count)
+        header = _read_header(text)
+        delimiter = max(delimiters, key=header.count)
+        is_quoted = True
+        if choice.revision > 2 and delimiter == "\t":
+            is_quoted = has_quoted_cells(header, text)
+            text.seek(0)
+            _read_header(text)
+
+        rows = csv.reader(
+            text, delimiter=delimiter, quoting=csv.QUOTE_MINIMAL if is_quoted else csv.QUOTE_NONE, strict=True
+        )
         fields = next(csv.reader([header], delimiter=delimiter))
         number = 0
         try:
-            for number, row in enumerate(filter(None, csv.reader(text, delimiter=delimiter, strict=True)), 1):
+            for number, row in enumerate(filter(None, rows), 1):
                 if len(row) != len(fields):
                     raise ConfigError(f"row {number} has {len(row)} fields; expected {len(fields)}, as in the header")
                 yield from documents_in(dict(zip(fields, row, strict=True)), choice, f"row {number}")
@@ -108,6 +119,10 @@ def _csv(content: io.BufferedReader, choice: FieldChoice) -> Generator[Document 
                 f"row {number + 1} is truncated, or a cell in it begins with a quote but does not end with one "
                 f"({error}); put such a cell in quotes and double its own, or save the table as JSONL"
             ) from error
+
+
+def _read_header(text: io.TextIOWrapper) -> str:
+    return next(filter(str.strip, iter(partial(text.readline, BLOCK_BYTES), "")), "")
 
 
 def import_pyarrow() -> Any:
@@ -147,6 +162,7 @@ READERS: dict[str, Callable[[io.BufferedReader, FieldChoice], Generator[Document
     "JSONL": _json,
     "JSON": _json,
     "CSV": _csv,
+    "TSV": partial(_csv, delimiters="\t,;"),
     "Parquet": _parquet,
     "Arrow": _arrow,
 }

@@ -33,6 +33,7 @@ _MAGICS = tuple(BY_MAGIC)
 NOT_TOKENS = (b"PK\x03\x04", b"GGUF", b"\x80\x04\x95", b"\x80\x05\x95", (20240522).to_bytes(4, "little"))
 """First bytes of other ``.bin`` files: PyTorch checkpoints, GGUF, pickles, llm.c's multiple-choice evaluations."""
 PROSE_SUFFIXES = (".txt", ".text", ".raw", ".tokens", "")
+ARRAY_OF_RECORDS = re.compile(rb'(\xef\xbb\xbf)?\s*\[\s*\{\s*"[^"]*"\s*:')
 NOT_CONTROL = bytes([*range(8, 14), 27, *range(32, 256)])
 CONTROL_SHARE_MAX = 0.03
 """Largest share of control characters in text; random bytes have 0.1."""
@@ -66,8 +67,11 @@ def is_text_with_nul(head: bytes) -> bool:
     return 0 < head.count(0) <= max(1, CONTROL_SHARE_MAX * len(head)) and _is_text(head.replace(b"\0", b""))
 
 
-def detect_format(file: SourceFile, head: bytes, asked: str) -> str:
-    """Return a key of ``READERS`` or ``LAYOUTS``, or `UNKNOWN`; ``asked`` is ``data.format``."""
+def detect_format(file: SourceFile, head: bytes, asked: str, revision: int) -> str:
+    """Return a key of ``READERS`` or ``LAYOUTS``, or `UNKNOWN`; ``asked`` is ``data.format``.
+
+    ``revision`` is ``data.revision``.
+    """
     suffix = suffix_of(file.name)
     if suffix in (".tar", ".tgz", ".idx", ".pkl"):
         return UNKNOWN
@@ -78,6 +82,8 @@ def detect_format(file: SourceFile, head: bytes, asked: str) -> str:
     compressed = bool(COMPRESSED.match(head))
     if asked in HEADERLESS and not compressed and (suffix == ".bin" or not _is_text(head)):
         return asked
+    if asked != "text" and suffix == ".tsv" and revision > 2:
+        return "TSV"
     if asked != "text" and suffix in BY_SUFFIX:
         return BY_SUFFIX[suffix]
     if compressed:
@@ -91,6 +97,8 @@ def detect_format(file: SourceFile, head: bytes, asked: str) -> str:
     if asked != "text" and _is_jsonl(head):
         return "JSONL"
     if asked != "text" and suffix == ".json":
+        return "JSON"
+    if asked != "text" and suffix in PROSE_SUFFIXES and revision > 2 and ARRAY_OF_RECORDS.match(head):
         return "JSON"
     return "compressed text" if compressed else "text"
 

@@ -13,7 +13,7 @@ from workbench.config.hf.tokenizer import TOKENIZER_FILE, bos_id, eos_token, pin
 from workbench.config.hf.tokenizer_settings import read_chat_settings
 from workbench.datasets.batches import check_text, tokenizes_in_step
 from workbench.datasets.corpus import Corpus, assign_files, list_exchange_kinds, open_text
-from workbench.datasets.discovery import check_splits_of_metadata, find_corpus, has_many_texts
+from workbench.datasets.discovery import find_corpus, has_many_texts
 from workbench.datasets.images import RECORD
 from workbench.datasets.leaks import check_leak
 from workbench.datasets.padding import padding_note
@@ -68,7 +68,6 @@ def resolve(config: RunConfig, corpus: Corpus) -> RunConfig:
     data = config.data
     if data.source == "path" and not data.custom and data.files != "pictures":
         check_shard_totals([*corpus.train.files.names, *corpus.heldout.files.names])
-        check_splits_of_metadata(corpus.train.files.names, data)
     if data.tokenizer:
         bos_id(data)  # refuses an unknown token, also where the corpus is token ids already
         data = replace(data, tokenizer=pinned_tokenizer(data.tokenizer), eos_token=eos_token(data))

@@ -36,14 +36,18 @@ _ANSWER_FIELDS = frozenset({answers.LABELS, *answers.ANSWER_MASKS, COMPLETION, I
 
 
 class FieldChoice(NamedTuple):
-    """The choice among a record's fields: ``data.text_field``, and whether an answer comes before text."""
+    """The choice among a record's fields: ``data.text_field``, and whether an answer comes before text.
+
+    ``revision`` is ``data.revision``, by whose rules the records are read.
+    """
 
     text_field: str
     reads_answers: bool
+    revision: int
 
     @classmethod
     def of(cls, config: DataConfig) -> FieldChoice:
-        return cls(text_field=config.text_field, reads_answers=config.loss_on == "answers")
+        return cls(text_field=config.text_field, reads_answers=config.loss_on == "answers", revision=config.revision)
 
     @property
     def is_default(self) -> bool:
@@ -89,7 +93,7 @@ def documents_in(record: Any, choice: FieldChoice, where: str) -> Iterator[Docum
     if choice.is_default and may_read_exchange and not _ANSWER_FIELDS.isdisjoint(record):
         exchange = _find_exchange(record, choice, where)
         if isinstance(exchange, answers.Completion | answers.Chat):
-            answers.refuse_preferences(record, exchange)
+            answers.refuse_preferences(record, exchange, choice.revision)
         if exchange is not None:
             yield exchange
             return

@@ -20,6 +20,9 @@ splits, nor are source files such as ``test_io.py``. Text with a suffix such as 
 all files have the first layout, or if the files that do not have it share one name, such as ``corpus.en``. If a
 doubtful name such as ``form-validation.jsonl``, ``my_test.jsonl`` or ``holdout.jsonl`` is trained on, the command says
 so.
+
+From ``data.revision = 3``, a capital letter sets a split word apart as an underscore does, if the word ends the name,
+or if another name has the same other words: ``MyVal.txt``, or ``ValWiki.txt`` beside ``TrainWiki.txt``.
 """
 
 import re
@@ -42,6 +45,13 @@ DATA_SUFFIX = re.compile(rf"^\.({'|'.join(SPLITS)})$|-\d+-of-\d+$")
 """Suffixes that no source code has: a split, as in ``ptb.train``, or the number of a shard."""
 HELD_OUT_HINT = re.compile(r"(?<![a-z])((val|valid|validation|dev|eval|test)(set|data)|evaluation|h[eo]ld[-_]?out)")
 """Other names of validation files. They are too loose to decide a split, so they only get a note."""
+CAMEL_SPLIT_WORD = re.compile(
+    rf"(?:{'|'.join(map(str.title, SPLITS))}|(?<![^\W\d_])(?:{'|'.join(SPLITS)}))(?:(?=[A-Z])|(?![^\W\d_]))"
+    rf"|(?<=[a-z])(?:{'|'.join(map(str.upper, SPLITS))})(?![^\W\d_])"
+)
+"""A split word among others without a separator, as in ``MyVal``, ``valSet`` or ``myVAL``; none is in ``Interval``."""
+WORD_BREAK = "\0"
+"""Separates words in a name. No real name has it, so it can be taken out again."""
 PLAIN_TEXT = ("text", "compressed text")
 """Formats in which a file may be a single document, named by its title."""
 
@@ -81,6 +91,49 @@ def splits_by_layout(files: Sequence[SourceFile]) -> NamedSplits:
         else:
             words = _words_beside_unnamed(parts, words) if is_dataset else {}
     return _named_splits(words)._replace(notes=_doubtful_name_notes(parts, words, is_dataset))
+
+
+def splits_with_camel_case(files: Sequence[SourceFile]) -> NamedSplits:
+    """Return `splits_by_layout` from ``data.revision = 3`` on, which also finds the split of ``MyVal.txt``."""
+    if not _has_split_word(files):
+        return splits_by_layout(files)
+    broken = _break_camel_case({name for file in files for name in file.name.split("/")})
+    splits = splits_by_layout(
+        [file._replace(name="/".join(broken.get(name, name) for name in file.name.split("/"))) for file in files]
+    )
+    return NamedSplits(
+        {name.replace(WORD_BREAK, "") for name in splits.validation},
+        {name.replace(WORD_BREAK, "") for name in splits.test},
+        [note.replace(WORD_BREAK, "") for note in splits.notes],
+    )
+
+
+def _break_camel_case(names: set[str]) -> dict[str, str]:
+    """Return those names of files and folders that hide a split word, each with breaks around that word."""
+    broken = {
+        name: CAMEL_SPLIT_WORD.sub(rf"{WORD_BREAK}\g<0>{WORD_BREAK}", name)
+        for name in names
+        if len(CAMEL_SPLIT_WORD.findall(name)) == 1 and not split_word(name)  # TrainVal is neither
+    }
+    if not broken:
+        return {}
+
+    parts = {name: _parts_of([broken.get(name, name).lower()])[0] for name in names}
+    words_by_stem = defaultdict[tuple[str, ...], set[str]](set)
+    for part in parts.values():
+        words_by_stem[part.stem].add(part.word)
+
+    def is_meant(name: str) -> bool:  # DevOps and ValKilmer are not
+        after_word = broken[name].rpartition(WORD_BREAK)[2].partition(".")[0]
+        return not _name_part(after_word.lower()).stem or len(words_by_stem[parts[name].stem]) > 1
+
+    return {name: broken[name] for name in broken if is_meant(name)}
+
+
+def names_only_split(name: str) -> bool:
+    """Return whether the name of a file is a split and nothing else, as ``val.json`` or ``dataset_test.csv``."""
+    part = _parts_of(name.lower().split("/"))[-1]
+    return bool(part.word) and not part.stem
 
 
 def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:

@@ -90,6 +90,7 @@ def read_odd_rows(sources: Sequence[SourceFile], encoder: AnswerEncoder, choice:
 
 def _entries(sources: Sequence[SourceFile], encoder: Encoder, choice: FieldChoice) -> Iterator[CacheEntry]:
     digests = TokenStream(as_bytes(sources)).digests.tolist()
+    revision = [choice.revision] if choice.revision > 2 else []  # 1 and 2 read a file alike, and keep their entries
     group = []
     contents = []
     size = 0
@@ -98,7 +99,7 @@ def _entries(sources: Sequence[SourceFile], encoder: Encoder, choice: FieldChoic
         contents.append([source.format, source.size, digest])
         size += source.size
         if size >= ENTRY_BYTES or source is sources[-1]:
-            yield CacheEntry(group, cache_path([encoder.key, choice.text_field, contents], ".bin"))
+            yield CacheEntry(group, cache_path([encoder.key, choice.text_field, contents, *revision], ".bin"))
             group = []
             contents = []
             size = 0

@@ -22,6 +22,7 @@ from workbench.analysis.run_sets.sweep_files import TUNED
 from workbench.analysis.run_sets.tuning_error import TUNING_ERROR
 from workbench.cluster_sim.cluster_sources import LOG
 from workbench.config.defaults import preset_defaults
+from workbench.config.derived import default_revision
 from workbench.config.keys import COMMAND, METHOD, SETTINGS
 from workbench.config.length import NO_LIMIT
 from workbench.config.methods import METHODS, method_of, values_for
@@ -123,6 +124,7 @@ def _read_entries(study: xr.Dataset, column: xr.DataArray) -> Iterator[tuple[dic
 def _select_stated(settings: Mapping[str, Any], preset: str) -> dict[str, str]:
     """Return as texts the main settings of a run, and all that differ from those of the preset and its method."""
     usual = preset_defaults(preset)
+    usual |= default_revision(usual | dict(settings))
     method = method_of(usual | dict(settings))
     if method:
         usual |= values_for(METHODS[method], settings.get("learners", usual["learners"]))

@@ -37,6 +37,7 @@ from workbench.engine.remote.ray_nodes import (
     connected,
     needs_of,
     options_of,
+    path_of_copy,
     refuse_others,
     travelling_corpus,
 )
@@ -135,7 +136,7 @@ class NodeSlot:
         trust_run(run)
         config = read_config(run)
         if (run / CORPUS).exists():
-            config = config.set({"data.path": str(run / CORPUS / Path(config.data.path).name)})
+            config = config.set({"data.path": path_of_copy(config.data, run)})
             self._write({"config.toml": to_toml(config).encode()})
         claim = data_claim(corpus_of(config, run))  # first: tokenizing may outlast the limit
         limit = first_limit(config.connect_limit_s, config.connect_limit_s)

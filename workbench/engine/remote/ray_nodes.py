@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from workbench.algorithms.digest import digest
-from workbench.config import RunConfig, from_toml, registry, to_toml
+from workbench.config import DataConfig, RunConfig, from_toml, registry, to_toml
 from workbench.config.capabilities import steps_in_process
+from workbench.config.data_paths import join_paths, split_paths
 from workbench.config.layouts import MESH, MESHES, find_widest_mesh, get_mesh
 from workbench.datasets.prepare import source_files
 from workbench.engine.processes import child
@@ -219,6 +220,18 @@ def travelling_corpus(config: RunConfig) -> dict[str, Path]:
         return {}
     place = Path(CORPUS) if os.path.isfile(path) else Path(CORPUS, path.name)
     return {str(place / name): file for name, file in files.items()}
+
+
+def path_of_copy(data: DataConfig, run: Path) -> str:
+    """Return the ``data.path`` of the `travelling_corpus` in a run's folder on a node."""
+    place = run / CORPUS / Path(data.path).name
+    if data.revision < 3:
+        return str(place)
+    # A file that the user named is named again, since the rules for a folder might leave it out.
+    entries = split_paths(data.path)
+    copies = [file for file in sorted(place.rglob("*")) if file.is_file()]
+    named = [file for file in copies if any(entry.endswith(f"/{file.relative_to(place)}") for entry in entries)]
+    return join_paths([place, *named])
 
 
 def facts_here(toml: str, sources: Mapping[str, str]) -> dict[str, str]:

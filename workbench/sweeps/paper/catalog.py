@@ -76,7 +76,8 @@ def adapt_study(study: SweepSpec, settings: Mapping[str, Any], conditions: Mappi
         return not is_replaced and (key not in given or key in OF_BASELINES)
 
     study = _with_settings(study, lambda own: {key: value for key, value in own.items() if is_kept(key)})
-    corpus = {} if has_trainer or has_data else {"data.path": str(corpus_folder())}
+    # Later revisions read these shards alike, and would only set new runs apart from the stored ones.
+    corpus = {} if has_trainer or has_data else {"data.path": str(corpus_folder()), "data.revision": 2}
     own_conditions = dict(study.conditions)
     has_given_length = any(key in given for key in LENGTH_KEYS) or bool(conditions.get(TOKENS_PER_PARAMETER))
     # A script's schedule is made for the length of its own loop.
