@@ -201,7 +201,7 @@ def test_a_stored_configuration_keeps_its_loss_and_its_cached_tokens(tmp_path, m
 def test_the_frozen_sample_of_a_marked_cache_is_read(tmp_path, model, cache, monkeypatch):
     shutil.copytree(SAMPLE / "cache", cache)
     monkeypatch.delattr(token_cache, "_write_all")
-    corpus = opened(SAMPLE / "pairs.jsonl")
+    corpus = opened(SAMPLE / "pairs.jsonl", revision=2)
     assert marked_tokens(corpus) == (list(b"1+1=2\n\n") * ROWS, [0, 0, 0, 0, 1, 1, 1] * ROWS)
 
 

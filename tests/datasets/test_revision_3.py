@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from tests.datasets.corpora import JSONL, RECORDS, config_of, opened, tokens_in, write
-from workbench.config import ConfigError, RunConfig, from_toml, load, to_toml
+from workbench.config import ConfigError, DataConfig, RunConfig, from_toml, load, to_toml
 from workbench.config.data_paths import as_glob
 from workbench.config.differences import diff, starting_point
 from workbench.datasets.discovery import find_corpus
@@ -31,7 +31,7 @@ def text_of(path, **data):
 
 def test_a_corpus_brings_revision_3_and_other_data_keeps_its_settings(tmp_path):
     config = config_of(tmp_path)
-    assert config.data.revision == 3
+    assert config.data.revision == DataConfig(source="path", path=str(tmp_path)).revision == 3
     assert "data.revision" not in diff(starting_point(config), config)
     assert from_toml(to_toml(RunConfig())).set({"data.path": tmp_path}).data.revision == 3
     assert RunConfig().set({"data.revision": 2}).set({"data.path": tmp_path}).data.revision == 2
@@ -55,6 +55,11 @@ def test_data_named_like_metadata_has_its_splits(tmp_path, train):
     write(tmp_path, {train: JSONL, "dataset_val.json": ARRAY, "dataset_test.json": ARRAY, **metadata})
     assert splits_of(tmp_path) == ([train], ["dataset_val.json"])
     assert splits_of(tmp_path, revision=2)[1] == []
+
+
+def test_results_named_as_a_split_stay_out(tmp_path):
+    write(tmp_path, {"train.jsonl": JSONL, "val.json": ARRAY, "eval.json": b'{"loss": 2.5}'})
+    assert splits_of(tmp_path) == (["train.jsonl"], ["val.json"])
 
 
 def test_every_named_file_is_read_also_on_a_node(tmp_path):

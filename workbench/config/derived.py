@@ -6,14 +6,7 @@ from typing import Any
 
 from workbench.config.data_paths import join_paths
 from workbench.config.defaults import preset_defaults
-from workbench.config.groups import (
-    BUILT_IN_OPTIMIZERS,
-    CORPUS_REVISION,
-    CUSTOM_NUMERICS,
-    DataConfig,
-    InnerConfig,
-    ModelConfig,
-)
+from workbench.config.groups import BUILT_IN_OPTIMIZERS, CUSTOM_NUMERICS, InnerConfig, ModelConfig, revision_for
 from workbench.config.hf.hub import HUB as HUB
 from workbench.config.hf.hub import file_of as file_of
 from workbench.config.hf.hub import pinned
@@ -94,8 +87,7 @@ def trainer_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
 
 def default_revision(values: Mapping[str, Any]) -> dict[str, int]:
     """Return the ``data.revision`` of a new run with the data of these settings, by its key."""
-    has_corpus = values["data.source"] == "path" and values["data.files"] != "pictures"
-    return {DATA_REVISION: CORPUS_REVISION if has_corpus else DataConfig.revision}
+    return {DATA_REVISION: revision_for(values["data.source"], values["data.files"])}
 
 
 def imply_revision(changes: Mapping[str, Any], current: Mapping[str, Any]) -> dict[str, int]:

@@ -1,7 +1,9 @@
 """Nested groups of a run's settings, whose keys are written ``group.key``: model, data, inner optimiser and others."""
 
+import functools
 from copy import replace
 from dataclasses import dataclass
+from typing import Any
 
 from workbench.config.clipping import BUILT_IN_MAX_GRAD_NORM, default_max_grad_norm
 from workbench.config.clipping import BUILT_IN_OPTIMIZERS as BUILT_IN_OPTIMIZERS
@@ -183,7 +185,27 @@ class ModelConfig:
         return self.head_dim or self.width // self.heads
 
 
+def revision_for(source: str, files: str) -> int:
+    """Return the ``data.revision`` of a new run with this ``data.source`` and these ``data.files``."""
+    return CORPUS_REVISION if source == "path" and files != "pictures" else DataConfig.revision
+
+
+def _bringing_revision[ConfigT](cls: type[ConfigT]) -> type[ConfigT]:
+    """Let a corpus bring its revision in a call of the constructor too, as it does in a change of settings."""
+    init = cls.__init__
+
+    @functools.wraps(init)
+    def init_with_revision(self: Any, /, *args: Any, **values: Any) -> None:
+        init(self, *args, **values)
+        if "revision" not in values and "revision" not in self.__match_args__[: len(args)]:
+            object.__setattr__(self, "revision", revision_for(self.source, self.files))
+
+    cls.__init__ = init_with_revision  # type: ignore[method-assign, assignment]
+    return cls
+
+
 @accept_stored_names("data")
+@_bringing_revision
 @dataclass(frozen=True)
 class DataConfig:
     """Training text or images, and their distribution among learners."""

@@ -262,10 +262,14 @@ def _describe_unknown(head: bytes) -> str:
     return no_text(head) or NOT_TEXT
 
 
+def _has_records(file: SourceFile) -> bool:
+    """Tell a table from JSON that holds settings or results."""
+    return file.format != "JSON" or ARRAY_OF_RECORDS.match(probe(file.location, "/")[2]) is not None
+
+
 def _is_metadata(file: SourceFile, revision: int) -> bool:
     if revision > 2 and DATASET_JSON.search(file.name):
-        has_records = file.format == "JSONL" or ARRAY_OF_RECORDS.match(probe(file.location, "/")[2])
-        return not (has_records or names_only_split(file.name))
+        return not (names_only_split(file.name) or _has_records(file))
     return METADATA.search(file.name) is not None
 
 
@@ -300,8 +304,9 @@ def _select(files: list[SourceFile], revision: int) -> list[SourceFile]:
         return sum(file.size for file in data if file.format in formats) >= share * sum(file.size for file in data)
 
     def is_stray(file: SourceFile) -> bool:
-        is_split = revision > 2 and names_only_split(file.name)
-        return file.format in LAYOUTS or (file.format in TABLES and not is_split)
+        if file.format in TABLES:
+            return not (revision > 2 and names_only_split(file.name) and _has_records(file))
+        return file.format in LAYOUTS
 
     if outweigh(STRAY_SHARE, *LAYOUTS):
         return _without_sidecars([file for file in data if file.format in LAYOUTS])
