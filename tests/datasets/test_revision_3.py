@@ -1,4 +1,4 @@
-"""What ``data.revision = 3`` reads otherwise, and that stored runs keep revision 2."""
+"""The rules of ``data.revision = 3``, beside those of revision 2, which stored runs keep."""
 
 import csv
 import gzip

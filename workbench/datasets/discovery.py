@@ -62,7 +62,7 @@ METADATA = re.compile(
 )
 """Names of files that accompany a dataset."""
 DATASET_JSON = re.compile(r"(^|/)dataset_(?!(infos?|dict|metadata)\.)\w+\.json$", re.IGNORECASE)
-"""Those of them that people also give to the data itself."""
+"""Names in `METADATA` that people also give to the data itself."""
 TABLES = ("JSON", "CSV", "TSV")
 """Formats that are as often a stray file as the corpus."""
 DATA_SUFFIXES = (*BY_SUFFIX, ".bin", ".idx")
@@ -279,8 +279,8 @@ def _select_with_named(files: list[SourceFile], named: set[str], revision: int) 
         return _select(files, revision)
     others = [file for file in files if file.location not in named]
     has_other_data = not all(_is_metadata(file, revision) for file in others)
-    found = {file.name for file in _select(others if has_other_data else files, revision)}
-    selected = [file for file in files if file.location in named or file.name in found]
+    chosen = {file.name for file in _select(others if has_other_data else files, revision)}
+    selected = [file for file in files if file.location in named or file.name in chosen]
 
     shards = [file for file in selected if file.format in LAYOUTS]
     documents = [file for file in selected if file.format not in LAYOUTS]

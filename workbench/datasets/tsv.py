@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from workbench.errors import ConfigError
 
 QUOTED_TEXT = re.compile(r'(?P<text>(?:[^"]++|"")*+)(?P<end>"?)')
-"""What may follow an opening quote, up to the next tab or line break."""
+"""The rest of a cell after its opening quote, up to the next tab or line break."""
 
 
 class _QuoteTally:
