@@ -69,3 +69,14 @@ def test_a_learner_that_is_preempted_while_it_loads_dies_of_the_signal() -> None
     world = finished(world_of(CONFIG, faults))
     outages = outages_of_records(world.records, CONFIG)
     assert [(outage.kind, outage.cause) for outage in outages] == [("death", "kill"), ("death", "preempt")]
+
+
+@pytest.mark.parametrize("delay_s", [0.001, 0.05])
+def test_the_end_of_a_process_does_not_overtake_its_farewell(delay_s: float) -> None:
+    config = CONFIG.set({"rounds": 24, "virtual.delay_s": delay_s})
+    world = finished(world_of(config, [Fault("preempt", SECOND, learner=1, for_ns=4 * SECOND)]))
+    assert [r.reason for r in of_kind(world, Kind.LEARNER_LOST)] == ["left", "ended", "ended", "ended"]
+    (outage,) = outages_of_records(world.records, config)
+    assert outage.kind == "preemption"
+    last_steps = {r.process: r.step for r in of_kind(world, Kind.STEP_ENDED)}
+    assert last_steps == {process_of(m): process.machine.state.n for m, process in world.learners.items()}

@@ -17,6 +17,7 @@ from workbench.config.layouts import get_batch_size
 from workbench.faults.active import TO_LEARNER, TO_SYNCER
 from workbench.protocol import actions as act
 from workbench.protocol import events as ev
+from workbench.protocol.messages import CONTROL
 from workbench.protocol.records import AUTOSAVE
 from workbench.supervisor.events import ProcessEnded, ProcessHealthy, exit_code
 from workbench.virtual.backend import CaptureOutput
@@ -138,10 +139,21 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
     elif kind is act.Connect:
         connect(world, process)
     elif kind is act.Leave:
-        process.alive = False
-        world.arithmetic.drop(learner)
-        how = f"exit {exit_code(process.machine.state)}"
-        world.dispatch(ProcessEnded(world.supervisor.learners[learner], process.number, how))
+        _leave(world, process)
+
+
+def _leave(world: World, process: VirtualLearner) -> None:
+    """End a learner's process in order. As a real one does, it exits only when its last message has arrived.
+
+    Otherwise the news of its end would overtake its farewell, and the syncer would refuse the records in that.
+    """
+    process.alive = False
+    world.arithmetic.drop(process.learner)
+    state = process.machine.state
+    connection = world.network.connections.get(state.connection)
+    arrival_ns = world.now if connection is None else connection.last_arrival_ns[TO_SYNCER][CONTROL]
+    ended = ProcessEnded(world.supervisor.learners[process.learner], process.number, f"exit {exit_code(state)}")
+    world.at(max(world.now, arrival_ns), world.dispatch, (ended,))
 
 
 def _capture_fragment(world: World, process: VirtualLearner, order: act.Capture) -> None:
