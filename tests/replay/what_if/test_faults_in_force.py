@@ -10,6 +10,7 @@ from workbench.config import MachineConfig, VirtualConfig
 from workbench.faults import injector, kinds
 from workbench.faults.kinds import Fault
 from workbench.protocol.records import Kind
+from workbench.virtual import lifecycle
 
 MS = SECOND // 1000
 START_NS = 900 * MS + 7
@@ -48,6 +49,10 @@ def list_outcomes(tape):
     return [(r.kind, r.time_ns, r.digest, r.detail.get("seed")) for r in tape.wb.records() if r.kind in kinds]
 
 
+def list_joins(tape):
+    return [(r.peer, r.time_ns) for r in tape.wb.records() if r.kind == Kind.LEARNER_JOINED]
+
+
 def branch_unchanged(tape, at_s, out):
     idle = Fault("slow", int(at_s * SECOND), learner=0, for_ns=1, factor=1.0)
     return wb.what_if(tape, added=[idle], out=out).tape
@@ -67,9 +72,6 @@ def test_across_restarts(parent, at_s, tmp_path):
 
 @pytest.mark.parametrize("parent", ["silenced"], indirect=True)
 def test_while_learners_try_to_connect(parent, tmp_path):
-    def list_joins(tape):
-        return [(r.peer, r.time_ns) for r in tape.wb.records() if r.kind == Kind.LEARNER_JOINED]
-
     child = branch_unchanged(parent.tape, 3.2, tmp_path / "answer")
     assert list_joins(child) == list_joins(parent.tape)
     assert list_outcomes(child) == list_outcomes(parent.tape)
@@ -83,6 +85,22 @@ def test_across_a_resume(faults, corpus_path, tmp_path):
     tape = wb.resume(tmp_path / "run").tape
     for at_s in (0.7, 2.5):  # before the stop, and after the resume
         assert list_outcomes(branch_unchanged(tape, at_s, tmp_path / f"{at_s}")) == list_outcomes(tape)
+
+
+def test_across_a_resume_whose_processes_start_one_after_the_other(corpus_path, tmp_path, monkeypatch):
+    start_learner = lifecycle.start_learner
+
+    def start_in_turn(world, learner, *arguments):  # as the supervisor of real processes does
+        world.call_later(learner * 120 * MS, start_learner, world, learner, *arguments)
+
+    with ctrl_c_when(lambda state: state.merges >= 6):
+        wb.train_virtual(config_of(corpus_path, rounds=12, virtual=EVEN), tmp_path / "run")
+    with monkeypatch.context() as patch:
+        patch.setattr(lifecycle, "start_learner", start_in_turn)
+        tape = wb.resume(tmp_path / "run").tape
+    child = branch_unchanged(tape, 0.2, tmp_path / "answer")
+    assert list_joins(child) == list_joins(tape)
+    assert list_outcomes(child) == list_outcomes(tape)
 
 
 def test_a_corruption_of_an_earlier_release_stays_over_after_its_process(corpus_path, tmp_path, monkeypatch):

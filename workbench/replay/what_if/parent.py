@@ -27,6 +27,7 @@ from workbench.replay.what_if.processes import (
     RecordedIncarnation,
     RecordedResume,
     find_standalone_processes,
+    measure_start_lags,
     read_incarnations,
 )
 from workbench.replay.what_if.records import RecordId, get_record_id, select_records
@@ -335,6 +336,7 @@ class ParentRun:
                         cut=start.detail.get("cut"),
                         failover_ns=self._failovers_ns.get(start.time_ns),
                         num_shards=None if resumed_shards == num_shards else resumed_shards,
+                        start_lags_ns=measure_start_lags(self.records, event),
                     )
                 )
                 num_shards = resumed_shards

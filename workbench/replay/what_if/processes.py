@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import NamedTuple
 
 from workbench.protocol.details import CheckpointCut
@@ -22,6 +23,21 @@ class RecordedResume(NamedTuple):
     cut: CheckpointCut | None  # of the checkpoint to which the run returned; None if it went on from the last merge
     failover_ns: int | None = None  # if a standby took over: further time, for which the run's clock stood still
     num_shards: int | None = None  # from then on; None if the resume kept their number
+    start_lags_ns: tuple[tuple[int, int], ...] = ()  # see `measure_start_lags`
+
+
+def measure_start_lags(records: Sequence[Record], event: int) -> tuple[tuple[int, int], ...]:
+    """Return each learner that the resume at ``event`` started, and how long after the syncer it did so [ns].
+
+    Real processes are started one after the other, and some before the syncer is up, which gives a negative lag.
+    """
+    lags_ns: dict[int, int] = {}
+    for record in islice(records, event + 1, None):
+        if record.kind in (Kind.LEARNER_JOINED, Kind.SYNCER_STARTED):
+            break
+        if record.kind == Kind.PROCESS_STARTED and learner_of(record.peer) >= 0:
+            lags_ns.setdefault(learner_of(record.peer), record.time_ns - records[event].time_ns)
+    return tuple(lags_ns.items())
 
 
 @dataclass

@@ -207,12 +207,15 @@ def _repeat_resume(world: World, resume: RecordedResume, durations: RecordedDura
         cuts = world.read_recovery_state().cuts
         # A cut has the number of its checkpoint under "snapshot".
         cut = restart.chosen_cut(cuts, resume.cut["snapshot"]) or restart.chosen_cut(cuts)
+    # This world starts all learners at once. Each shall be ready when it was in the parent.
+    durations.start_lags_ns = dict(resume.start_lags_ns)
     if cut is None:
         lifecycle.resume_run(world, checkpoint=None, num_shards=resume.num_shards)
     else:
         durations.begin_next_epoch()
         world.opt_states.saved.clear()
         lifecycle.resume_run(world, cut["snapshot"], num_shards=resume.num_shards)
+    durations.start_lags_ns = {}
 
     if resume.failover_ns is not None:  # it costs this world as much as the parent
         syncer = world.supervisor.syncer

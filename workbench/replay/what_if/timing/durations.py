@@ -88,6 +88,8 @@ class RecordedDurations(Durations):
         UPDATEs that were sent so far in this epoch, by (learner, fragment, version).
     process_numbers : dict of int to int
         The number of each learner's present process.
+    start_lags_ns : dict of int to int
+        While a resume is repeated: how long after it the parent started each learner, which adds to `start_ns`.
     used, drawn : Counter
         By kind: the number of durations that the simulation needed, and of those that the tape lacked.
     """
@@ -100,6 +102,7 @@ class RecordedDurations(Durations):
         self.epoch = epoch
         self.sendings: Counter[tuple[int, int, int]] = Counter()
         self.process_numbers: dict[int, int] = {}
+        self.start_lags_ns: dict[int, int] = {}
         self.used: Counter[str] = Counter()
         self.drawn: Counter[str] = Counter()
 
@@ -213,7 +216,8 @@ class RecordedDurations(Durations):
     def start_ns(self, learner: int, number: int) -> int:
         self.process_numbers[learner] = number
         self._starting.add(learner)
-        return self._take_ns("start", learner, self._find_recorded_process(learner))
+        loading_ns = self._take_ns("start", learner, self._find_recorded_process(learner))
+        return max(0, self.start_lags_ns.get(learner, 0) + loading_ns)
 
     def adopt_ns(self, learner: int, number: int, source: str) -> int:
         # The first state of a process is the initial weights, or its "own" part of a checkpoint.
