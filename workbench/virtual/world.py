@@ -129,6 +129,8 @@ class World:
         Scheduled calls, each as (time_ns, order of scheduling, function, arguments).
     events : int
         Number of scheduled calls that have been made.
+    syncer_inputs : int
+        Number of inputs that the syncer's processes have taken.
     records : list of Record
         Journalled records.
     finished, failed : str
@@ -195,6 +197,7 @@ class World:
         self.heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self.order = 0  # calls that were scheduled so far
         self.events = 0
+        self.syncer_inputs = 0
         self._latest_ns = -1  # the latest time that the clock has shown
         self._events_at_latest = 0  # since it first showed that time
 
@@ -378,6 +381,8 @@ class World:
         """Pass an input to the machine of a running process, and carry out its actions."""
         if self.observer is not None:
             self.observer.on_input(self, process.process, event)
+        if process.process == SYNCER:
+            self.syncer_inputs += 1
         if process.process == SYNCER and self.journal is not None:
             # A message carries its sender's inputs along. They get rows of their own, so they leave the message.
             self._learner_inputs = input_log.taken_out(event)

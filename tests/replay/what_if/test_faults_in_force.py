@@ -87,6 +87,17 @@ def test_across_a_resume(faults, corpus_path, tmp_path):
         assert list_outcomes(branch_unchanged(tape, at_s, tmp_path / f"{at_s}")) == list_outcomes(tape)
 
 
+@pytest.mark.parametrize("arrived", [1, 2])
+def test_across_a_stop_between_simultaneous_arrivals(arrived, corpus_path, tmp_path):
+    def is_due(state):
+        return state.merges >= 6 and any(len(round_.contributions) == arrived for round_ in state.rounds.values())
+
+    with ctrl_c_when(is_due):
+        wb.train_virtual(config_of(corpus_path, rounds=12, quorum=3, virtual=EVEN), tmp_path / "run")
+    tape = wb.resume(tmp_path / "run").tape
+    assert list_outcomes(branch_unchanged(tape, 0.2, tmp_path / "answer")) == list_outcomes(tape)
+
+
 def test_across_a_resume_whose_processes_start_one_after_the_other(corpus_path, tmp_path, monkeypatch):
     start_learner = lifecycle.start_learner
 

@@ -148,16 +148,22 @@ def repeat_outside_events(
     for number, command in parent.commands.items():
         if number >= first_input and _is_repeated(plan, number, command):
             time_ns = parent.inputs[number].time_ns
-            is_after_tie = isinstance(command, StopRequested) and parent.inputs[number - 1].time_ns == time_ns
-            if is_after_tie:
-                world.at(time_ns, _ask_in_turn, (world, command))
+            if isinstance(command, StopRequested) and parent.inputs[number - 1].time_ns == time_ns:
+                tied_inputs = sum(taken.time_ns == time_ns for taken in parent.inputs[first_input:number])
+                world.at(time_ns, _ask_in_turn, (world, command, tied_inputs))
             else:
                 world.at(time_ns, world.ask, (command,))
 
 
-def _ask_in_turn(world: World, command: StopRequested) -> None:
-    """Repeat a stop after the calls that are due already: in virtual time Ctrl-C has the time of the last event."""
-    world.call_later(0, world.ask, command)
+def _ask_in_turn(world: World, command: StopRequested, tied_inputs: int) -> None:
+    """Repeat a stop once the syncer has taken as many inputs of this instant as the parent's had, if so many are due.
+
+    In virtual time Ctrl-C has the time of the last event, and may come between two simultaneous contributions.
+    """
+    turn = world.syncer_inputs + tied_inputs
+    while world.syncer_inputs < turn and world.heap and world.heap[0][0] == world.now:
+        world.step()
+    world.ask(command)
 
 
 def _lose_after_instant(world: World) -> None:
