@@ -143,9 +143,9 @@ def do_for_learner(world: World, process: VirtualLearner, action: Any) -> None:
 
 
 def _leave(world: World, process: VirtualLearner) -> None:
-    """End a learner's process in order. As a real one does, it exits only when its last message has arrived.
+    """End a learner's process in order. As a real one does, it lingers for its last message.
 
-    Otherwise the news of its end would overtake its farewell, and the syncer would refuse the records in that.
+    The syncer would refuse the records in that farewell if the supervisor's report of the exit came first.
     """
     process.alive = False
     world.arithmetic.drop(process.learner)
@@ -153,7 +153,10 @@ def _leave(world: World, process: VirtualLearner) -> None:
     connection = world.network.connections.get(state.connection)
     arrival_ns = world.now if connection is None else connection.last_arrival_ns[TO_SYNCER][CONTROL]
     ended = ProcessEnded(world.supervisor.learners[process.learner], process.number, f"exit {exit_code(state)}")
-    world.at(max(world.now, arrival_ns), world.dispatch, (ended,))
+    if arrival_ns >= world.now and world.may_report_before(arrival_ns):
+        world.at(arrival_ns, world.dispatch, (ended,))
+    else:
+        world.dispatch(ended)
 
 
 def _capture_fragment(world: World, process: VirtualLearner, order: act.Capture) -> None:

@@ -504,6 +504,12 @@ class World:
         self.supervisor_records.record(self.now, kind, **columns)
         self.call_later(REPORT_NS, self.send_unsent_records, self.supervisor_records)
 
+    def may_report_before(self, arrival_ns: int) -> bool:
+        """Return whether a record that the supervisor makes now may reach the syncer ahead of a message under way."""
+        unsent = self.supervisor_records.unsent
+        is_report_due = bool(unsent) and unsent[-1].time_ns + REPORT_NS >= self.now  # it takes later records along
+        return is_report_due or self.now + REPORT_NS < arrival_ns
+
     def send_unsent_records(self, auxiliary: AuxiliaryProcess) -> None:
         """Send the syncer all records of the supervisor or the evaluator that it does not know.
 
