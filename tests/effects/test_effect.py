@@ -3,6 +3,7 @@
 import json
 import shutil
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import psutil
@@ -274,8 +275,11 @@ def magnified(v, w, state):
     return 1e4 * (w @ v), state
 
 
-def test_a_diverged_arm_is_reported_and_spoils_every_mean(run):
+def test_a_diverged_arm_is_reported_and_spoils_every_mean(run, monkeypatch):
+    read_tracker = Mock()
+    monkeypatch.setattr("workbench.sweeps.recording.read_tracker", read_tracker)
     effect = wb.effect(run, merge=magnified, from_round=22, pairs=2)
+    assert not read_tracker.called, "its audit hook would stay in this process"
     assert effect.verdict == "diverged"
     assert effect["outcome"].values.tolist() == [["diverged", "finished"]] * 2
     assert effect["final_loss_difference"].mean() == np.inf

@@ -8,9 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from workbench.engine.processes import child
-from workbench.engine.remote.handshake import (
-    NamedTimeout,
-)
+from workbench.engine.remote.handshake import NamedTimeout
 from workbench.protocol.records import label_of, process_of
 from workbench.protocol.syncer.membership import REMOVED
 from workbench.utils import work_marks

@@ -5,13 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from workbench.config import RunConfig
-from workbench.engine.remote.auth import (
-    Listening,
-    ServerKeys,
-    client_keys,
-    make_key_folder,
-    server_keys,
-)
+from workbench.engine.remote.auth import Listening, ServerKeys, client_keys, make_key_folder, server_keys
 from workbench.engine.remote.handshake import claims_of_header, first_difference
 from workbench.engine.remote.script_comparison import script_facts
 from workbench.engine.transport.frames import RunInfo, RunInfoRequest
