@@ -3,6 +3,7 @@
 import csv
 import gzip
 import json
+from pathlib import Path
 
 import pandas as pd
 import pytest
@@ -60,6 +61,25 @@ def test_data_named_like_metadata_has_its_splits(tmp_path, train):
 def test_results_named_as_a_split_stay_out(tmp_path):
     write(tmp_path, {"train.jsonl": JSONL, "val.json": ARRAY, "eval.json": b'{"loss": 2.5}'})
     assert splits_of(tmp_path) == (["train.jsonl"], ["val.json"])
+
+
+@pytest.mark.parametrize(("train", "val"), [("train.json", "val.txt"), ("train.txt", "val.json")])
+def test_a_split_of_another_format_is_read(tmp_path, train, val):
+    small = {".json": ARRAY, ".txt": TEXT}
+    large = {".json": json.dumps(RECORDS[:20] * 99).encode(), ".txt": TEXT * 999}
+    write(tmp_path, {train: large[Path(train).suffix], val: small[Path(val).suffix]})
+    assert splits_of(tmp_path) == ([train], [val])
+    assert splits_of(tmp_path, revision=2)[1] == []
+
+
+def test_a_copy_of_a_split_in_another_format_stays_out(tmp_path):
+    write(tmp_path, {"train.jsonl": JSONL, "train.json": ARRAY, "val.jsonl": JSONL, "val.json": ARRAY})
+    assert splits_of(tmp_path) == (["train.jsonl"], ["val.jsonl"])
+
+
+def test_a_table_among_books_is_no_split(tmp_path):
+    write(tmp_path, {"emma.txt": TEXT * 999, "test.json": ARRAY})
+    assert splits_of(tmp_path) == (["emma.txt"], [])
 
 
 def test_every_named_file_is_read_also_on_a_node(tmp_path):

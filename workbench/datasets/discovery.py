@@ -14,8 +14,8 @@ A run leaves some files out of a folder or glob, and says so:
   and Parquet, and links into a Hugging Face cache.
 
 From ``data.revision = 3``, a file that ``data.path`` names by itself is read or refused, unless it is empty, metadata
-or the test set. A table that is named as a split, such as ``val.json``, is read beside JSONL or Parquet, and a
-``dataset_*.json`` is metadata only if it holds no records.
+or the test set. A file that is named as a split, such as ``val.json`` or ``val.txt``, is read beside documents of
+another format that lack this split. A ``dataset_*.json`` is metadata only if it holds no records.
 
 An unknown binary, or a text with a NUL byte in its first 16 kB, is refused there only if it has the suffix of the data
 files, or is over ten times as large as the rest of the corpus.
@@ -46,7 +46,7 @@ from workbench.datasets.shards import HEADERLESS, LAYOUTS, index_of
 from workbench.datasets.sources import KEPT_BYTES_MAX, SourceFile, no_text, probe, walk
 from workbench.datasets.split_layout import (
     NamedSplits,
-    names_only_split,
+    only_split,
     splits_by_last_word,
     splits_by_layout,
     splits_with_camel_case,
@@ -269,7 +269,7 @@ def _has_records(file: SourceFile) -> bool:
 
 def _is_metadata(file: SourceFile, revision: int) -> bool:
     if revision > 2 and DATASET_JSON.search(file.name):
-        return not (names_only_split(file.name) or _has_records(file))
+        return not (only_split(file.name) or _has_records(file))
     return METADATA.search(file.name) is not None
 
 
@@ -303,18 +303,26 @@ def _select(files: list[SourceFile], revision: int) -> list[SourceFile]:
     def outweigh(share: float, *formats: str) -> bool:
         return sum(file.size for file in data if file.format in formats) >= share * sum(file.size for file in data)
 
-    def is_stray(file: SourceFile) -> bool:
-        if file.format in TABLES:
-            return not (revision > 2 and names_only_split(file.name) and _has_records(file))
-        return file.format in LAYOUTS
-
     if outweigh(STRAY_SHARE, *LAYOUTS):
         return _without_sidecars([file for file in data if file.format in LAYOUTS])
     if outweigh(0.5, *TABLES):
-        return [file for file in data if file.format not in (*LAYOUTS, "text")]
-    if outweigh(STRAY_SHARE, "JSONL", "Parquet", "Arrow", "compressed text"):
-        return [file for file in data if not is_stray(file) and is_data(file)]
-    return [file for file in files if file.format not in (*LAYOUTS, *TABLES)]
+        selected = {file for file in data if file.format not in (*LAYOUTS, "text")}
+    elif outweigh(STRAY_SHARE, "JSONL", "Parquet", "Arrow", "compressed text"):
+        selected = {file for file in data if file.format not in (*LAYOUTS, *TABLES) and is_data(file)}
+    else:
+        selected = {file for file in files if file.format not in (*LAYOUTS, *TABLES)}
+    if revision > 2:
+        selected |= _missing_splits(data, selected)
+    return [file for file in files if file in selected]
+
+
+def _missing_splits(files: list[SourceFile], selected: set[SourceFile]) -> set[SourceFile]:
+    """Return the files of another format that hold a split which the corpus lacks; any other may be a copy."""
+    present = {only_split(file.name) for file in selected if is_data(file)}
+    if "train" not in present and all(file.format == "text" for file in selected):
+        return set()  # among books or source code, test.json is no split
+    documents = [file for file in files if file not in selected and file.format not in LAYOUTS and is_data(file)]
+    return {file for file in documents if only_split(file.name) not in {"", *present} and _has_records(file)}
 
 
 def _without_sidecars(shards: list[SourceFile]) -> list[SourceFile]:

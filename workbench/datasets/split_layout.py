@@ -130,10 +130,10 @@ def _break_camel_case(names: set[str]) -> dict[str, str]:
     return {name: broken[name] for name in broken if is_meant(name)}
 
 
-def names_only_split(name: str) -> bool:
-    """Return whether the name of a file is a split and nothing else, as ``val.json`` or ``dataset_test.csv``."""
+def only_split(name: str) -> str:
+    """Return the split if a file's name is that and nothing else, as ``val.json`` or ``dataset_test.csv``; else ""."""
     part = _parts_of(name.lower().split("/"))[-1]
-    return bool(part.word) and not part.stem
+    return "" if part.stem else SPLITS.get(part.word, "")
 
 
 def splits_by_last_word(files: Sequence[SourceFile]) -> NamedSplits:
