@@ -43,6 +43,11 @@ def test_a_plan_says_how_many_learners(capsys) -> None:
     assert code == 0 and plan["learners"] == 8 and str(plan["learners"]) in plan["sentence"]
 
 
+def test_the_command_and_python_give_the_same_plan(capsys) -> None:
+    _, out, _ = run_simulate(capsys, "--plan", "--chips", "16384", "--json")
+    assert json.loads(out)["goodput"] == wb.plan(chips=16384).goodput
+
+
 @pytest.mark.parametrize(
     ("words", "is_ignored"),
     [("--method diloco --learners 2 --quorum 2", True), ("--plan --quorum 1", False)],

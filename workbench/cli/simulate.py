@@ -38,8 +38,8 @@ def add_simulate(parser: Parser) -> None:
     parser.flag("--mtbi-years Y,…", "mean time between interruptions of a chip [years]")
     parser.flag("--method NAME,…", method_help, default="decoupled")
     parser.several("--set KEY=VALUE", "set a parameter of the cluster, or several with commas", dest="sets")
-    parser.flag("--days D", "simulated days of each run (default: 30)", float, 30.0)
-    parser.flag("--seeds N", "number of simulations of each combination (default: 5)", int, 5)
+    parser.flag("--days D", "simulated days of each run (default: 30; with --plan 10)", float)
+    parser.flag("--seeds N", "number of simulations of each combination (default: 5; with --plan 3)", int)
     parser.flag(
         "--rounds N", "also simulate this many rounds of the protocol, for attendance and local steps", int, default=0
     )
@@ -234,11 +234,10 @@ def _print_goodputs(
     simulation = simulate(
         cluster.set(learners=1),
         method=method,
-        days=arguments.days,
-        seeds=arguments.seeds,
         rounds=arguments.rounds,
         quorum=arguments.quorum,
         tokens=number_in("tokens", arguments.tokens or "0"),
+        **options.omit_none(days=arguments.days, seeds=arguments.seeds),
         **numbers,
     )
     runs_done = int(simulation.seeds.sum())
@@ -305,7 +304,8 @@ def _print_plan(cluster: Cluster | dict[str, Any], numbers: dict[str, Any], argu
     if arguments.quorum not in (None, 1):
         line = "--plan takes no --quorum; for learners that wait for each other, type --method diloco"
         raise ConfigError(line, code="conflict", key="quorum")
-    advice = plan(cluster, method=arguments.method, days=arguments.days, seeds=arguments.seeds, **numbers)
+    sample = options.omit_none(days=arguments.days, seeds=arguments.seeds)
+    advice = plan(cluster, method=arguments.method, **sample, **numbers)
 
     cells = list_cells(advice.curve)
     fields = ("learners", "goodput", "single", "bandwidth_gbit_s", "shards", "worth", "sentence")
@@ -317,7 +317,7 @@ def _compare_with_paper(cluster: Cluster, arguments: argparse.Namespace) -> int:
     """Print the published tables beside the simulated ones; return 1 if they are not reproduced."""
     from workbench.cluster_sim.published import CHIPS, GOODPUT, RMS_POINTS, WORST_POINTS, judge_reproduction, reproduce
 
-    results = reproduce(cluster, seeds=arguments.seeds)
+    results = reproduce(cluster, **options.omit_none(seeds=arguments.seeds))
     if not results:
         raise KeyboardInterrupt("interrupted before the first system was done")
 

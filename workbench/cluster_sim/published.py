@@ -46,7 +46,7 @@ class PublishedResult(NamedTuple):
     high: float
 
 
-def reproduce(cluster: Cluster | None = None, *, seeds: int = 3) -> list[PublishedResult]:
+def reproduce(cluster: Cluster | None = None, *, seeds: int = 5) -> list[PublishedResult]:
     """Simulate every published cell, each for 30 days, with the numbers of one cluster (the preset ``paper`` by
     default).
 
