@@ -43,7 +43,10 @@ def test_a_plan_says_how_many_learners(capsys) -> None:
     assert code == 0 and plan["learners"] == 8 and str(plan["learners"]) in plan["sentence"]
 
 
-def test_the_command_and_python_give_the_same_plan(capsys) -> None:
+def test_the_command_and_python_give_the_same_answers(capsys) -> None:
+    _, out, _ = run_simulate(capsys, "--chips", "16384", "--learners", "2", "--json")
+    assert json.loads(out)[0]["goodput"] == pytest.approx(float(wb.simulate(chips=16384, learners=2).goodput), abs=1e-9)
+
     _, out, _ = run_simulate(capsys, "--plan", "--chips", "16384", "--json")
     assert json.loads(out)["goodput"] == wb.plan(chips=16384).goodput
 

@@ -21,13 +21,16 @@ RENAMED = {"participation": "attendance", "per_learner": "attendance_per_learner
 CHANGED_DEFAULTS = {"inner.stage_split": "own"}
 """Settings whose default was changed on purpose, with the present one."""
 
+DEPENDENT_DEFAULTS = tuple(("verbs", "simulate", flag, "default") for flag in ("--days", "--seeds"))
+"""Keys that lead to defaults which the parser no longer has, since they depend on another flag."""
+
 
 def drop_removed(surface):
-    """Return a copy of a frozen surface without `PATHS`, and with `CHANGED_DEFAULTS`."""
+    """Return a copy of a frozen surface without `PATHS` and `DEPENDENT_DEFAULTS`, and with `CHANGED_DEFAULTS`."""
     kept = deepcopy(surface)
     for defaults in (kept.get("settings", {}), *kept.get("presets", {}).values()):
         defaults |= {key: value for key, value in CHANGED_DEFAULTS.items() if key in defaults}
-    for *keys, name in PATHS:
+    for *keys, name in (*PATHS, *DEPENDENT_DEFAULTS):
         members = kept
         for key in keys:
             members = members.get(key, {})
