@@ -10,8 +10,9 @@
 An entry of a table is a folder, a file, a test or one case of a test, as pytest prints it.
 """
 
+import re
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
@@ -20,8 +21,8 @@ import pytest
 
 from workbench.utils.interpreter import CHILD
 
-QUICK = tuple(Path(__file__).with_name("quick.txt").read_text(encoding="utf-8").splitlines())
-EXTENDED = tuple(Path(__file__).with_name("extended.txt").read_text(encoding="utf-8").splitlines())
+QUICK = frozenset(Path(__file__).with_name("quick.txt").read_text(encoding="utf-8").splitlines())
+EXTENDED = frozenset(Path(__file__).with_name("extended.txt").read_text(encoding="utf-8").splitlines())
 
 APART = ("tests/test_plain_install.py", "tests/engine/remote/test_on_ray.py", "tests/sweeps/test_on_ray.py")
 """Tests that need a package index, or Ray and a network namespace."""
@@ -77,9 +78,9 @@ REAL_TIME = "real_time"
 """Marker and xdist group of the tests with a cluster or a browser. One worker runs them, so that they never compete."""
 
 
-def is_listed(node_id: str, table: Sequence[str]) -> bool:
+def is_listed(node_id: str, table: Collection[str]) -> bool:
     """Return whether a table has an entry for a test, its file or one of its folders."""
-    return any(node_id == entry or node_id.startswith((f"{entry}/", f"{entry}::", f"{entry}[")) for entry in table)
+    return any(node_id[: end.start()] in table for end in re.finditer(r"/|::|\[|$", node_id))
 
 
 def find_tier(item: pytest.Item) -> str:
